@@ -183,7 +183,7 @@ async def test_a_large_update_is_whole_though_its_pieces_get_lost_or_come_twice(
 ) -> None:
     propose, turns = EmbeddedOrdering.propose, itertools.cycle((0, 2))
     monkeypatch.setattr(
-        EmbeddedOrdering, "propose", lambda self, batch: all(propose(self, batch) for _ in range(next(turns)))
+        EmbeddedOrdering, "propose", lambda *what, **how: all(propose(*what, **how) for _ in range(next(turns)))
     )
     monkeypatch.setattr(limits, "REPROPOSE_SECONDS", 0.1)
     (trio.own / "large").write_bytes(os.urandom(4 * limits.PIECE_BYTES))

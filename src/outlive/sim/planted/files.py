@@ -109,7 +109,7 @@ def _look_without_the_newest(self: Capture) -> list[Change]:
 
 _look = Capture.look
 MISSED = Altered(Capture, {"look": _look_without_the_newest})
-_BARRIER = "await self._barrier()"
+_BARRIER = "await self.barrier()"
 BARRIER_OLD = rewritten(Executor, "_serve", (_BARRIER, "pass"))
 
 # --- who executes, and on which files --------------------------------------------------------------------------------
@@ -130,7 +130,7 @@ def _copy_early(executor: Any, reign: Reign) -> None:
         executor._copy_image()
 
 
-_PROPOSE = "self._ordering.propose(batch_of(lead))"
+_PROPOSE = "self._take_over(reign)"
 START_EARLY = (
     rewritten(Executor, "run", (_PROPOSE, f"_copy_early(self, reign); {_PROPOSE}"), _copy_early=_copy_early),
     rewritten(Executor, "_begin_anew", ("await", "if self._capture is None: await")),
@@ -141,10 +141,7 @@ SERVICE_IMAGE = rewritten(
 FIRST = rewritten(
     Executor,
     "_serve",
-    (
-        "reign = await self._count(reign, contents(os.fsencode(self._places.own)))",
-        "self._mirror.image.apply(0, contents(os.fsencode(self._places.own)))",
-    ),
+    ("reign = await self._count(reign, first)", "self._mirror.image.apply(0, first)"),
 )
 
 # --- idempotency keys ------------------------------------------------------------------------------------------------
