@@ -123,16 +123,6 @@ IN_FLIGHT_MAX = 2048
 IN_FLIGHT_BYTES_MAX = 32 * 1024 * 1024
 """Bytes of those calls."""
 
-ADMISSION_SHARE = 0.8
-"""A command is refused that would wait for more than this share of its deadline: others come in elsewhere at the same
-time, and the estimate is of what was."""
-
-ADMISSION_SECONDS = 1.0
-"""Of work: what took longer ago than that counts half, and so on."""
-
-ADMISSION_COMMANDS = 100
-"""Commands that are said to have taken no time at first, so that one slow one does not refuse everybody."""
-
 SESSION_WINDOW = 131_072
 """Index positions for which a stored outcome answers a retry (P4)."""
 
@@ -544,17 +534,8 @@ COMMAND_BYTES_MAX = BODY_BYTES_MAX + HEAD_BYTES_MAX + 4096
 SHIP_SECONDS = 0.1
 """What the service has written leaves after this, also when no client waits for an answer."""
 
-STRAYS_SECONDS = 2.0
-"""The service's open files are looked at this often, for those that the other replicas do not get."""
-
-STRAYS_MAX = 20
-"""So many of them are named: a service may open a new one for each request."""
-
 PIECE_BYTES = 512 * 1024
 """Changes of files in one entry of the log, before they are compressed."""
-
-PACKED_AT_ONCE_BYTES = 64 * 1024
-"""Fewer changes of files are compressed within a millisecond: sooner than a thread would begin to."""
 
 IMAGE_STORE_SECONDS = 5.0
 """How often the place of an image is stored: what came after it is applied again when a replica starts."""

@@ -11,8 +11,9 @@ import pytest
 from tests.files.test_image import Writer, tree
 
 from outlive.errors import Misuse
+from outlive.files.changes import Rights
 from outlive.files.image import Image
-from outlive.files.outside import Replacement, copy_out, refuse_nothing, refuse_taken
+from outlive.files.outside import Replacement, copy_out, refuse_partial, refuse_taken
 
 
 def test_an_image_comes_out_whole_into_an_empty_directory_or_a_new_one(tmp_path: Path) -> None:
@@ -50,9 +51,9 @@ async def test_other_files_make_the_image_like_themselves(tmp_path: Path) -> Non
         (refuse_taken, "full/file", "something is there already"),
         (lambda path: copy_out(path.parent, path), "none/new", "can't write there: No such file or directory"),
         (lambda path: copy_out(path.parent / "none", path), "new", "the files can't be copied"),
-        (refuse_nothing, "none", "no directory to read: No such file or directory"),
-        (refuse_nothing, "full/file", "no directory to read: Not a directory"),
-        (refuse_nothing, "empty", "holds nothing"),
+        (refuse_partial, "none", "no directory to read: No such file or directory"),
+        (refuse_partial, "full/file", "no directory to read: Not a directory"),
+        (refuse_partial, "empty", "holds nothing"),
     ],
 )
 def test_what_makes_no_sense_is_refused(refuse: Callable[[Path], None], name: str, why: str, tmp_path: Path) -> None:
@@ -62,3 +63,13 @@ def test_what_makes_no_sense_is_refused(refuse: Callable[[Path], None], name: st
     with pytest.raises(Misuse, match=why):
         refuse(tmp_path / name)
     assert sorted(os.listdir(tmp_path)) == ["empty", "full"]
+
+
+def test_what_can_not_be_read_is_no_replacement(nobody: Rights) -> None:
+    """It would be missing."""
+    Path("files").mkdir()
+    Path("files/link").symlink_to("nowhere")
+    refuse_partial(Path("files"))
+    Path("files/secret").touch(0)
+    with pytest.raises(Misuse, match="can't be read by the replicas - files/secret"):
+        refuse_partial(Path("files"))

@@ -158,6 +158,17 @@ def test_the_driver_is_missed_by_which_the_state_here_was_taken(tmp_path: Path, 
     directory.refuse_other_driver(cluster, taken)
 
 
+def test_replicas_keep_to_the_directory_whose_files_they_have(tmp_path: Path) -> None:
+    """Else the service would look for all that it has in the wrong place."""
+    directory = RunDirectory(tmp_path)
+    cluster = directory.keep_to_files(directory.cluster(3, "sync", "paxos"), "data")
+    directory.admit(cluster, Version(["app"], {}))
+    known = directory.cluster(3, "sync", "paxos")
+    assert directory.keep_to_files(known, "data") == known
+    with pytest.raises(Misuse, match=r"have the files of data, not of \. - .*add --files data, as before"):
+        directory.keep_to_files(known, ".")
+
+
 def test_a_lost_record_drops_no_log(tmp_path: Path) -> None:
     directory = RunDirectory(tmp_path)
     directory.cluster(1, "sync", "paxos")

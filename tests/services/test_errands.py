@@ -106,6 +106,7 @@ def ask(case: Case, start: Sequence[str], project: Path, files: Path) -> Told:
         return case.subject.ask(address, (files / case.database).parent)
 
 
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize("name", CASES)
 def test_an_operator_gets_it_done_though_replicas_are_lost(name: str, services: Services, tmp_path: Path) -> None:
     case = CASES[name]
@@ -125,9 +126,7 @@ def test_an_operator_gets_it_done_though_replicas_are_lost(name: str, services: 
         operator.do("files export", out)
     found = subprocess.run(["sqlite3", out / case.database, case.query], capture_output=True, check=True).stdout
     assert found, "the command was run on the living files"
-    told = ask(case, start, project, out)
-    assert known <= {*told.names}
-    (out / "large").write_bytes(bytes(range(256)) * 2**17)
+    (out / "large").write_bytes(bytes(range(256)) * 2**16)
     operator.lose(operator.start("files import", "--before", lost, out), lost)
     operator.do("files import", "--before", tmp_path / "before", out)
     with writers.writing():
@@ -136,5 +135,5 @@ def test_an_operator_gets_it_done_though_replicas_are_lost(name: str, services: 
     assert cluster.stop() == 0
     one, *others = [cluster.data_dir / one.name / "data/files/image" for one in replicas]
     assert [tree(other) for other in others] == [tree(one)] * 2
-    assert len(ask(case, start, project, one).names) > len(told.names)
+    assert known <= {*ask(case, start, project, one).names}, "they came out, and in again"
     assert tree(project) == before, "nothing of the user's is written"

@@ -19,7 +19,7 @@ from outlive.files.entries import NOTHING
 from outlive.files.executor import Executor
 from outlive.files.gate import Gate
 from outlive.files.mirror import Mirror, in_thread
-from outlive.files.outside import NOT_HERE, Replacement, copy_out, refuse_nothing, refuse_taken
+from outlive.files.outside import NOT_HERE, Replacement, copy_out, refuse_partial, refuse_taken
 from outlive.replica.service import ChildService
 from outlive.types import Index
 
@@ -54,7 +54,7 @@ class Errands:
 
         Raises Misuse, and Elsewhere.
         """
-        refuse_nothing(source)
+        await in_thread(refuse_partial, source)
         refuse_taken(before)
         if not self._executor.reigns:
             raise NOT_HERE

@@ -39,6 +39,13 @@ from outlive.types import Index, ReplicaId, Slot
 
 log = structlog.get_logger(room="files")
 
+STRAYS_SECONDS = 2.0
+"""The service's open files are looked at this often, for those that the other replicas do not get."""
+STRAYS_MAX = 20
+"""So many of them are named: a service may open a new one for each request."""
+PACKED_AT_ONCE_BYTES = 64 * 1024
+"""Fewer changes of files are compressed within a millisecond: sooner than a thread would begin to."""
+
 REST = 20
 """So many times as long as it reads, whoever compares the service's files with the image rests: 5 % of a disk do."""
 ELSEWHERE = "have it write to {files}, or name the directory that it writes to with --files"
@@ -241,7 +248,7 @@ class Executor:
     async def _count(self, reign: Reign, changes: Iterable[Change]) -> Reign:
         """Return what holds once these changes have counted. If another replica comes to lead, they never do."""
         entry = None
-        at_once = isinstance(changes, list) and sum(map(weight, changes)) < limits.PACKED_AT_ONCE_BYTES
+        at_once = isinstance(changes, list) and sum(map(weight, changes)) < PACKED_AT_ONCE_BYTES
         entries = entries_for(Name(reign.began, next(self._numbers)), reign.last, changes)
         while not isinstance(entry, Update):
             # That may have to read and pack a lot.
@@ -275,8 +282,15 @@ class Executor:
     async def _hand_over(self) -> None:
         """Ask another replica to lead, and so to execute the service: it may come up there. Wait for that a moment."""
         log.info("asks another replica to execute the service")
-        self._ordering.hand_over()
+        await self.hand_over()
         await asyncio.sleep(limits.REPROPOSE_SECONDS)
+
+    async def hand_over(self) -> None:
+        """Ask another replica to lead, once all have what was missed here."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(limits.LAST_COMPARISON_SECONDS_MAX):
+                await self.compare()
+        self._ordering.hand_over()
 
     async def _keep_alive(self) -> None:
         """Start the service again when it dies alone: on its files as they are, as on a single machine."""
@@ -290,7 +304,7 @@ class Executor:
 
         Some are enough.
         """
-        while len(self._named) < limits.STRAYS_MAX:
+        while len(self._named) < STRAYS_MAX:
             pids = await asyncio.to_thread(self._processes.pids)
             found = await asyncio.to_thread(strays, pids, self._places.work, self._places.shown)
             for file in sorted(found - self._named):
@@ -299,7 +313,7 @@ class Executor:
             for address in sorted(addresses - self._named):
                 log.warning("clients may come to the service past this replica", address=address, hint=PAST_US)
             self._named |= found | addresses
-            await asyncio.sleep(limits.STRAYS_SECONDS)
+            await asyncio.sleep(STRAYS_SECONDS)
 
     async def _compare_now_and_then(self) -> None:
         while True:

@@ -81,11 +81,14 @@ def refuse_taken(to: Path) -> None:
         raise Misuse(f"something is there already - {to}", "name a new directory, or move it away")
 
 
-def refuse_nothing(source: Path) -> None:
-    """Raise Misuse unless there are files."""
+def refuse_partial(source: Path) -> None:
+    """Raise Misuse unless there are files, and all can be read."""
     try:
-        if any(source.iterdir()):
-            return
+        if not any(source.iterdir()):
+            hint = "the service would lose all it has: name the one that has the files"
+            raise Misuse(f"holds nothing - {source}", hint)
     except OSError as error:
         raise Misuse(f"no directory to read: {error.strerror} - {source}", "name the one that has the files") from error
-    raise Misuse(f"holds nothing - {source}", "the service would lose all it has: name the one that has the files")
+    for path in source.rglob("*"):
+        if not os.access(path, os.R_OK, effective_ids=True, follow_symlinks=False):
+            raise Misuse(f"can't be read by the replicas - {path}", "have it belong to who runs them")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
 from collections.abc import Callable, Coroutine
 from pathlib import Path
@@ -100,10 +99,7 @@ class ByFiles:
         Replicas that are told to end together need each other's votes for these answers, so none goes at once.
         """
         await self._front.drain(limits.LAST_ANSWERS_SECONDS_MAX)
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(limits.LAST_COMPARISON_SECONDS_MAX):
-                await self._copy.executor.compare()
-        self._ordering.hand_over()
+        await self._copy.executor.hand_over()
         await asyncio.sleep(limits.LAST_CHECKPOINT_QUIET_SECONDS)
 
     async def close(self) -> None:

@@ -29,9 +29,9 @@ from outlive.protocols.problems import problem
 from outlive.protocols.requests import Request
 from outlive.replica.apply import Applier
 from outlive.replica.desk import AnswerDesk
+from outlive.replica.halts import Ruling
 from outlive.replica.letters import Letter, letter
 from outlive.replica.notes import Note, Resume, SetAside
-from outlive.replica.rulings import Ruling
 from outlive.types import Call, Index, Outcome, Reply
 
 

@@ -61,6 +61,8 @@ class ClusterInfo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """All had their data once: who has none now has lost it."""
     versions: list[Version] = []
     """Of the service: the one that ran last, and others of which the user said that they do the same with the log."""
+    files: str = ""
+    """Which directory the replicas have the files of, as seen from the project, if they are replicated."""
 
 
 class RunDirectory:
@@ -142,6 +144,13 @@ class RunDirectory:
                 way = {"directory": "--state directory", "files": "--files DIRECTORY"}.get(taken, f"--snapshot {taken}")
                 what = f"the state here was taken by driver {taken} - {self.path}"
                 raise Misuse(what, f"add {way}, as before; --fresh drops the state")
+
+    def keep_to_files(self, cluster: ClusterInfo, files: str) -> ClusterInfo:
+        """The cluster, whose replicas have the files of this directory. Raises Misuse if they have those of another."""
+        if cluster.files not in ("", files):
+            what = f"the replicas have the files of {cluster.files}, not of {files} - {self.path}"
+            raise Misuse(what, f"add --files {cluster.files}, as before; --fresh drops what they have")
+        return msgspec.structs.replace(cluster, files=files)
 
     def admit(self, cluster: ClusterInfo, version: Version, *, keep_log: bool = False) -> ClusterInfo:
         """The cluster, with this version of the service on record from now on.

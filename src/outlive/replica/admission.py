@@ -8,7 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from outlive import limits
+ADMISSION_SHARE = 0.8
+"""A command is refused that would wait for more than this share of its deadline: others come in elsewhere at the same
+time, and the estimate is of what was."""
+ADMISSION_SECONDS = 1.0
+"""Of work: what took longer ago than that counts half, and so on."""
+ADMISSION_COMMANDS = 100
+"""Commands that are said to have taken no time at first, so that one slow one does not refuse everybody."""
 
 
 class Admission:
@@ -18,7 +24,7 @@ class Admission:
         self._clock = clock
         self._busy_since: float | None = None
         self._seconds = 0.0
-        self._commands = float(limits.ADMISSION_COMMANDS)
+        self._commands = float(ADMISSION_COMMANDS)
         """How many commands took those seconds of late; the first few are said to have taken no time."""
 
     def applied(self, *, more: bool) -> None:
@@ -27,7 +33,7 @@ class Admission:
         if self._busy_since is not None:
             self._seconds += now - self._busy_since
             self._commands += 1
-            if self._seconds > limits.ADMISSION_SECONDS:
+            if self._seconds > ADMISSION_SECONDS:
                 self._seconds /= 2
                 self._commands /= 2
         self._busy_since = now if more else None
@@ -38,4 +44,4 @@ class Admission:
 
     def too_late(self, ahead: int, seconds: float) -> bool:
         """Say whether a command behind `ahead` others should be refused, if its client waits for `seconds`."""
-        return ahead * self._seconds / self._commands > seconds * limits.ADMISSION_SHARE
+        return ahead * self._seconds / self._commands > seconds * ADMISSION_SHARE

@@ -209,8 +209,9 @@ class ChildService:
         """
         try:
             return await self._start_process(command, *streams)
-        except OSError as error:
-            raise Misuse(f"can't be started: {error.strerror} - {command[0]}", "see what it is called there") from error
+        except (OSError, subprocess.SubprocessError) as error:
+            why = error.strerror if isinstance(error, OSError) else error
+            raise Misuse(f"can't be started: {why} - {command[0]}", "see what it is called there") from error
 
     async def _start_process(
         self,
