@@ -319,3 +319,17 @@ async def test_a_page_whose_name_leads_here_reads_nothing(desk: Desk, name: str,
 @pytest.mark.parametrize("line", ["GET /deadletters", "POST /deadletters/7/drop"])
 async def test_a_web_page_can_do_nothing(desk: Desk, line: str) -> None:
     assert (await desk.ask(line, "Host: 127.0.0.1:9001", "Origin: null"))[0] == 403
+
+
+async def test_a_retry_that_was_refused_with_all_other_writes_can_be_repeated(desk: Desk) -> None:
+    executed = (await desk.submit(HARMLESS)).index
+    index = (await desk.submit(POISON)).index
+    await until(lambda: desk.copy.recovery.ready)
+    desk.mended = True
+    desk.copy.majority.rulings.tell(Unrepeatable(ME, executed, HARMLESS.head, "the body"))
+    assert (await desk.ask(f"POST /deadletters/{index}/retry"))[0] == 503
+    await desk.ask(f"POST /deadletters/{executed}/drop")
+    await until(lambda: desk.copy.recovery.ready and [*desk.copy.applier.sessions.letters] == [index])
+    status, answer = await desk.ask(f"POST /deadletters/{index}/retry")
+    assert (status, answer["status"]) == (200, 200)
+    assert desk.tiny.bodies() == [HARMLESS.body, POISON.body]

@@ -116,11 +116,14 @@ class Copy:
         entries: int = 10,
         driver: StateDriver | None = None,
         keeper: Keeper | None = None,
+        trimmed: Slot = 0,
     ) -> None:
         self.me = ReplicaId(number)
         self.keeper = Keeper() if keeper is None else keeper
         self.process = Process(self.keeper)
         self.ordering = MemoryOrdering(log)
+        if trimmed:
+            self.ordering.trim(self.ordering.base_at(trimmed))
         self.store = SnapshotStore(directory, CLUSTER)
         self.driver = driver or HttpDriver(self.keeper.address, "/snapshot", "/snapshot")
         self.lane = Upstream(self.keeper.address, HttpLimits(), 1, depth=depth)

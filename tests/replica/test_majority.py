@@ -201,3 +201,13 @@ async def test_refusals_after_a_power_cut_are_believed_only_if_they_last(
         majority.believes_503 = True
     assert [(trouble.at, trouble.local) for trouble in troubles] == [(1, True)]
     await until(lambda: majority.agreement.confirmed == 1)
+
+
+async def test_a_copy_that_did_what_failed_at_the_others_knows_so_after_a_restart(tmp_path: Path) -> None:
+    three = Three(tmp_path, 2)
+    for me in (ONE, TWO):
+        three.answer(me, 1, status=500)
+        three.answer(me, 2)
+    await until(lambda: three.views[THREE].agreement.agreed == 2)
+    three.answer(THREE, 1)
+    assert three.start(THREE, first_life=False).wrong_at == 1

@@ -190,6 +190,14 @@ async def test_no_passed_call_disturbs_the_trial_of_a_command(copy: Copy, servic
     assert service.got == []
 
 
+async def test_a_passed_call_goes_on_when_the_trial_is_over(copy: Copy) -> None:
+    copy.majority.rulings.failed(1, "silent", alone=False)
+    copy.take(ReadMode.PASS)
+    copy.majority.rulings._suspects.clear()
+    copy.reads.sweep(ready=True)
+    assert (await copy.replied()).outcome.status == 200
+
+
 async def test_passed_calls_leave_the_connections_of_reads_alone(copy: Copy, service: TinyService) -> None:
     held = Held()
     service.answer = held.keep

@@ -17,6 +17,7 @@ from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applier
 from outlive.replica.checkpoints import Checkpoints, Schedule
 from outlive.replica.drivers import DirectoryDriver
+from outlive.replica.notes import Resume, Unrepeatable
 from outlive.replica.place import Place
 from outlive.replica.processes import processes_of
 from outlive.replica.recovery import Recovery
@@ -313,3 +314,19 @@ async def test_without_a_snapshot_a_directory_begins_empty(tmp_path: Path) -> No
     await child.ready(1)
     assert child.lines.read_bytes() == b"1\n"
     await child.close()
+
+
+async def test_a_rebuild_that_the_log_asks_for_during_a_start_is_not_forgotten(copy: Copy, tmp_path: Path) -> None:
+    copy.run()
+    copy.deliver(*range(1, 11))
+    await copy.has_snapshot(10)
+    await copy.close()
+    for note in (Unrepeatable(ReplicaId(2), 8, b"POST / HTTP/1.1", "the body"), Resume(8)):
+        copy.majority.rulings.tell(note)
+    await until(lambda: len(copy.ordering.log) == 12)
+    again = Copy(1, tmp_path, Mesh(), copy.ordering.log, trimmed=5)
+    again.run()
+    try:
+        await until(lambda: again.recovery.ready)
+    finally:
+        await again.close()

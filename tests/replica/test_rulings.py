@@ -321,3 +321,13 @@ def happen(court: Court, kind: str, who: int, how: int) -> None:
         court.away = {member.me} if how > 4 else set()
     else:
         member.take_snapshot()
+
+
+async def test_others_may_still_fail_at_a_command_after_the_letter_of_one_copy_was_dropped(three: Three) -> None:
+    """If they were ignored, they would be rebuilt for ever, with no letter left to drop."""
+    three.views[THREE].disown(1, b"POST /", "status 500, not 200", undone=True)
+    three.views[ONE].rulings.tell(Resume(1, for_good=False))
+    await until(lambda: all(view.ahead.known >= 5 for view in three.views.values()))
+    for me in (ONE, TWO):
+        three.views[me].disown(1, b"POST /", "status 500, not 200", undone=True)
+    await until(lambda: all(view.rulings.halting for view in three.views.values()))

@@ -268,3 +268,14 @@ async def test_recovery_may_end_while_it_waits_for_the_last_index(contract: Copy
     await until(lambda: contract.tiny.got)
     await contract.close()
     assert await contract.process.has_ended()
+
+
+async def test_a_contract_service_comes_back_after_the_command_that_it_hung_in_was_set_aside(contract: Copy) -> None:
+    saves = saves_its_index(contract)
+    contract.tiny.answer = lambda request, writer: (hang if request.body == b"2" else saves)(request, writer)
+    contract.run()
+    contract.deliver(1, 2)
+    await until(lambda: b"2" in contract.tiny.bodies())
+    contract.majority.rulings.tell(SetAside(2))
+    await until(lambda: contract.process.restarts)
+    await contract.ready(3)

@@ -30,7 +30,7 @@ from outlive.protocols.requests import Request
 from outlive.replica.apply import Applier
 from outlive.replica.desk import AnswerDesk
 from outlive.replica.halts import Ruling
-from outlive.replica.letters import Letter, letter
+from outlive.replica.letters import Letter, is_halt, letter
 from outlive.replica.notes import Note, Resume, SetAside
 from outlive.types import Call, Index, Outcome, Reply
 
@@ -72,7 +72,7 @@ class DeadLetters:
             case b"POST", [index, "retry"] if index in letters:
                 self._answer_later(self._retry(letters[index]), respond)
             case b"POST", [index, "drop"] if index in letters:
-                self._answer_later(self._drop(letters[index].index), respond)
+                self._answer_later(self._drop(letters[index]), respond)
             case _:
                 respond(_NO_SUCH_LETTER, b"", False)
 
@@ -145,7 +145,9 @@ class DeadLetters:
             return _UNDECIDED
         if not kept.method:
             return _EXECUTED
-        reply = await self._submit(kept)
+        reply = await self._submit(kept, kept.index)
+        while self._was_refused_before(reply):  # that key would get the same refusal for ever
+            reply = await self._submit(kept, reply.index)
         if not reply.index:
             return reply.outcome
         set_aside = self._rulings.of(reply.index) is not None
@@ -157,31 +159,37 @@ class DeadLetters:
         status, head, body = reply.outcome.status, reply.outcome.head.decode("latin-1"), reply.outcome.body
         return _json({"index": reply.index, "status": status, "head": head, "body": body, "dropped": dropped})
 
-    async def _submit(self, kept: Letter) -> Reply:
+    def _was_refused_before(self, reply: Reply) -> bool:
+        """Say whether this repeats the answer to an earlier retry, which came while all writes were refused."""
+        return reply.replayed and is_halt(reply.outcome) and reply.index not in self._applier.sessions.letters
+
+    async def _submit(self, kept: Letter, refused_at: Index) -> Reply:
         """Have the request executed, once only. Its key lets us ask again while copies are rebuilt because of it."""
+        key = b"\0letter %d" % refused_at
         deadline = self._loop.time() + limits.LETTER_SECONDS_MAX
-        reply = await self._submit_once(kept, deadline)
+        reply = await self._submit_once(kept, key, deadline)
         while reply.outcome.status in _IN_A_MOMENT and not reply.index and self._loop.time() < deadline:
             if self._applier.sessions.halt is not None:
                 break  # all writes are refused
             await asyncio.sleep(limits.SWEEP_SECONDS)
-            reply = await self._submit_once(kept, deadline)
+            reply = await self._submit_once(kept, key, deadline)
         return reply
 
-    async def _submit_once(self, kept: Letter, deadline: float) -> Reply:
+    async def _submit_once(self, kept: Letter, key: bytes, deadline: float) -> Reply:
         answered: asyncio.Future[Reply] = self._loop.create_future()
 
         def done(reply: Reply) -> None:
             if not answered.done():
                 answered.set_result(reply)
 
-        call, key = Call(kept.method, kept.head, kept.body), b"\0letter %d" % kept.index
+        call = Call(kept.method, kept.head, kept.body)
         self._desk.submit(call, key, key.ljust(16), deadline, done)
         return await answered
 
-    async def _drop(self, index: Index) -> Outcome:
+    async def _drop(self, kept: Letter) -> Outcome:
+        index = kept.index
         if index != self._undecided:
-            done = await self._order(Resume(index), self._still_kept(index))
+            done = await self._order(Resume(index, for_good=kept.cause != "alone"), self._still_kept(index))
             how = "dropped, if copies that are rebuilt now agree" if self._rulings.halts.is_over(index) else "dropped"
             return _json({"index": index, "done": how}) if done else _UNKNOWN
         if not await self._order(SetAside(index), lambda: index == self._undecided):

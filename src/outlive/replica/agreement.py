@@ -108,7 +108,7 @@ class Agreement:
         self.never_answers: Callable[[ReplicaId, Index], bool] = lambda replica, index: False
         """Whether a replica has committed itself not to answer a command that it has not answered yet."""
         self.on_wrong_past: Callable[[Index], None] = lambda index: None
-        """Is told of an answer that an earlier life of this copy gave, and the majority did not."""
+        """Is told of an answer that this copy gave and the majority did not, where no rebuild follows at once."""
         self.next_set_aside: Callable[[Index], Index] = lambda first: FOR_EVER
         """Returns the first command from there on that the log says not to execute."""
         self.agreed = ledger.agreed_at_start
@@ -451,6 +451,7 @@ class Agreement:
         self._differs_at = difference.at
         if self._leaves_out(difference) and self.executed < self.agreed:
             self._looking_on = difference, self.agreed
+            self.on_wrong_past(difference.at)  # the sidecar may die before the rebuild
         else:
             self.on_minority(difference)
 

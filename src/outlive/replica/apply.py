@@ -337,7 +337,7 @@ class Applier:
         ruling = self.majority.rulings.of(at)
         if isinstance(note, Resume):
             if ruling is None or ruling.at != note.index:  # else the copies still differ after that
-                self.sessions.drop(note.index)
+                self.sessions.drop(note.index, for_good=note.for_good)
         elif isinstance(note, Unrepeatable) and note.index not in self.sessions.dealt_with:
             halts = self.majority.rulings.halts.cover(at + 1, note.index)
             cause: Cause = "differs" if halts else "alone"
@@ -346,6 +346,8 @@ class Applier:
             self.sessions.keep(Letter(note.index, cause, differing, self.time_ms, b"", note.request, note.body, since))
             if note.undone:
                 self.sessions.unable[note.replica] = note.index
+            else:  # as `Rulings` does: a copy that starts from a snapshot must count the same replicas
+                self.sessions.unable.pop(note.replica, None)
 
     def _send(self, turn: Turn, command: Command) -> None:
         index = turn.index

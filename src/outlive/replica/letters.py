@@ -62,6 +62,11 @@ def letter(index: Index, command: Command, cause: Cause, differing: str = "") ->
     return Letter(index, cause, differing, command.time_ms, command.method, command.head, command.body)
 
 
+def is_halt(outcome: Outcome) -> bool:
+    """Say whether this is what `refusal_for` returns while all writes are refused."""
+    return outcome.status == 503 and b'"not_deterministic"' in outcome.body
+
+
 def refusal_for(letter: Letter) -> Outcome:
     """Return what the sender of a command is told that was set aside because of `letter`; the same at every replica."""
     if not letter.halts:

@@ -67,6 +67,8 @@ class Resume(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """The dead letter at `index` is dealt with; if writes were refused because of it, they go on."""
 
     index: Index
+    for_good: bool = True
+    """Later complaints about this command are ignored. Not if one copy alone failed at it: others may yet."""
 
 
 Note = Report | SetAside | Unrepeatable | Resume

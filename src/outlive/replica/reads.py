@@ -180,6 +180,7 @@ class Reads:
         self._parked = [read for read in self._parked if read in self._open]
         self._barred = [read for read in self._barred if read in self._open]
         self._unconfirmed = deque(unconfirmed for unconfirmed in self._unconfirmed if unconfirmed[2] in self._open)
+        self.release()  # passed calls wait for the end of a trial, and nothing is applied at that moment
 
     def _too_late(self, read: Read) -> Outcome:
         if read.point == NO_POINT:

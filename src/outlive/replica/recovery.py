@@ -162,6 +162,8 @@ class Recovery:
             self._differs.get_nowait()  # it was about the service that is gone
         if self._mode == "contract" and self._majority.wrong_at:
             return  # but such a service has brought its state along
+        if self._majority.agreement.differs:
+            return  # the log that was just read speaks against this start
         if self.heartbeat is not None:
             self.heartbeat.reset()
         self._enter("replaying")

@@ -296,7 +296,7 @@ class Rulings:
         elif isinstance(note, Unrepeatable):
             self._halt(at, note)
         else:
-            self._resume(at, note.index)
+            self._resume(at, note.index, for_good=note.for_good)
 
     def _halt(self, at: Index, note: Unrepeatable) -> None:
         """Refuse all writes. If most copies can't give the agreed answers again, none is held to them any more.
@@ -320,7 +320,7 @@ class Rulings:
         if len(voters.voters) - len(unable) < voters.majority:
             self.on_unrepeatable(min(unable), at, False)
 
-    def _resume(self, at: Index, index: Index) -> None:
+    def _resume(self, at: Index, index: Index, *, for_good: bool) -> None:
         """Take writes again that were refused because of the command at `index`.
 
         If copies could not give the answers since then again, they are not held to them any more: the operator knows.
@@ -329,7 +329,8 @@ class Rulings:
         voters = self._ahead.electorate
         undone = {one.replica for one in self.unable.values() if one.index == index and one.undone}
         lost = len({*voters.voters} - undone) < voters.majority
-        self._resumed.add(index)
+        if for_good:
+            self._resumed.add(index)
         if self._disowned is not None and self._disowned.index == index:
             self._disowned = None
         self.unable = {replica: unable for replica, unable in self.unable.items() if unable.index != index}

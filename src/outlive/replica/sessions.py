@@ -180,11 +180,12 @@ class SessionTable:
         if len(self.letters) > limits.LETTERS_MAX and (oldest := next(others, 0)):
             del self.letters[oldest]
 
-    def drop(self, index: Index) -> None:
-        """Drop the dead letter of a command for good."""
+    def drop(self, index: Index, *, for_good: bool = True) -> None:
+        """Drop the dead letter of a command; see `Resume`."""
         self.letters.pop(index, None)
         self.unable = {replica: failed for replica, failed in self.unable.items() if failed != index}
-        self.dealt_with[index] = None
+        if for_good:
+            self.dealt_with[index] = None
         if len(self.dealt_with) > limits.LETTERS_MAX:
             del self.dealt_with[next(iter(self.dealt_with))]
 

@@ -104,7 +104,7 @@ class Starter:
     async def _go_on(self, last: Index, snapshot: Snapshot | None) -> bool:
         """Go on after `last`, up to where a `contract` service says it got, unless it holds something else."""
         known = max(self._applier.applied, self._majority.agreement.recalled)
-        if last < self._applier.applied or self._applier.applied < self.began_with:
+        if not self.began_with <= self._applier.applied <= last or self._majority.agreement.differs:
             await self._remember(snapshot)
         self._choosing = False
         if not await self._log_reaches(last):
