@@ -167,6 +167,8 @@ class FilesConfig(Struct, frozen=True, forbid_unknown_fields=True):
     """Where the other replicas bring its clients."""
     protocol: Protocol = "http"
     """What clients speak. With http they keep their connection when another replica takes over."""
+    own_is_shared: bool = False
+    """All replicas read the very same `own`, as under `outlive run`, so they need not compare it."""
 
 
 class SidecarConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -537,6 +537,9 @@ SHIP_SECONDS = 0.1
 PIECE_BYTES = 512 * 1024
 """Changes of files in one entry of the log, before they are compressed."""
 
+UNSHIPPED_BYTES_MAX = 256 * 1024 * 1024
+"""Changes of files held in memory. If a look finds more, the service waits until the log has them all."""
+
 IMAGE_STORE_SECONDS = 5.0
 """How often the place of an image is stored: what came after it is applied again when a replica starts."""
 

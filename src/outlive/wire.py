@@ -148,7 +148,7 @@ class Channel(enum.IntEnum):
     MESH = 2
     """The transport's own: greetings, and how far a store has come."""
     ANSWERS = 3
-    """What each copy of the service answered."""
+    """What each copy of the service answered. By files: whether a replica has files to start from."""
 
 
 _CHANNEL_CHECKSUMS = {channel: crc32(bytes((channel,))) for channel in Channel}

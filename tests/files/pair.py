@@ -21,12 +21,12 @@ class Pair:
         prepare(self.root)
         self.image = Image(home, 0)
         self.image.apply(1, contents(os.fsencode(self.root)))
-        self.capture = Capture(os.fsencode(self.root), os.fsencode(self.image.files))
+        self.capture = Capture(os.fsencode(self.root), os.fsencode(self.image.files), lambda: [os.getpid()])
         self.place = 1
 
     def look(self) -> list[Change]:
         """Have the image follow, as by way of the log; return what was found."""
-        changes = unpack(pack(self.capture.look()))
+        changes = unpack(pack([*self.capture.read(self.capture.look())]))
         self.place += 1
         self.image.apply(self.place, changes)
         return changes

@@ -13,10 +13,13 @@ from pathlib import Path
 
 import pytest
 from inotify_simple import INotify
-from tests.files.pair import Make
+from structlog.testing import capture_logs
+from tests.files.pair import Make, Pair
 from tests.files.test_image import tree
 from tests.files.test_watch import no_more
 
+from outlive import limits
+from outlive.files import capture
 from outlive.files.changes import Link, Moved, Write
 
 
@@ -270,3 +273,56 @@ def test_files_in_a_directory_that_is_not_watched_are_compared(make: Make, monke
     (new / "file").unlink()
     pair.look()
     assert tree(pair.image.files) == tree(pair.root)
+
+
+def bytes_read(pair: Pair) -> int:
+    """Return how much a look reads, by the kernel's count."""
+    counts = Path("/proc/thread-self/io")
+    before = int(counts.read_text().split()[1])
+    pair.look()
+    return int(counts.read_text().split()[1]) - before
+
+
+def test_of_a_file_that_is_open_for_appending_only_the_end_is_read(make: Make) -> None:
+    pair = make(lambda root: (root / "log").write_bytes(os.urandom(10_000_000)))
+    with (pair.root / "log").open("ab", buffering=0) as file:
+        file.write(b"more")
+        assert bytes_read(pair) < 2_000_000
+    assert tree(pair.image.files) == tree(pair.root)
+
+
+@pytest.mark.parametrize("other", ["stays open", "is closed", "cuts"])
+def test_an_appended_file_is_read_whole_if_it_may_have_changed_elsewhere(other: str, make: Make) -> None:
+    pair = make(fill)
+    large = pair.root / "folder" / "large"
+    with contextlib.ExitStack() as stack, large.open("ab", buffering=0) as file:
+        if other == "cuts":
+            file.truncate(0)
+        else:
+            stack.enter_context(large.open("r+b", buffering=0)).write(b"at the start")
+        if other == "is closed":
+            stack.close()
+        file.write(os.urandom(400_000))
+        pair.look()
+        assert tree(pair.image.files) == tree(pair.root)
+
+
+def test_a_look_holds_only_so_much_in_memory(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "UNSHIPPED_BYTES_MAX", 200_000)
+    pair = make()
+    fill(pair.root)
+    changes = pair.capture.look()
+    assert pair.capture.left_unread
+    assert sum(len(change.data) for change in changes if isinstance(change, Write)) <= 200_000
+    pair.image.apply(2, pair.capture.read(changes))
+    assert tree(pair.image.files) == tree(pair.root)
+
+
+def test_large_files_are_named_at_the_start_or_once_they_are_large(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(capture, "LARGE_BYTES", 1000)
+    with capture_logs() as logs:
+        pair = make(fill)
+        for size in (1000, 2000):
+            os.truncate(pair.root / "note", size)
+            pair.look()
+    assert [line["file"] for line in logs] == ["folder/large", "note"]

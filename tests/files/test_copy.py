@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import filecmp
 import itertools
+import mmap
 import os
 import shlex
 import shutil
@@ -18,12 +19,13 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 from tests.files.test_image import tree
-from tests.files.trio import ONE, THREE, TWO, Life, Trio, notebook
+from tests.files.trio import ONE, THREE, TWO, Command, Life, Trio, notebook
 from tests.ordering.cluster import until
 
 from outlive import limits
 from outlive.errors import StorageBroken
 from outlive.files.entries import NOTHING
+from outlive.files.keyed_gate import IN_MEMORY, WRITES_JUDGED
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.replica.service import Service
 
@@ -246,26 +248,62 @@ async def test_a_large_file_that_changes_holds_up_no_heartbeat(trio: Trio) -> No
     )
 
 
-async def test_a_change_that_the_kernel_did_not_tell_of_is_found(trio: Trio, monkeypatch: pytest.MonkeyPatch) -> None:
-    """And nothing else is taken for one, though a client writes meanwhile."""
+async def test_a_change_that_the_kernel_did_not_tell_of_is_found(trio: Trio) -> None:
+    """And nothing else is taken for one, though a client writes meanwhile. The writer is no process of the service."""
     await trio.start()
     await trio.ask("POST", "one")
     life = trio.lives[trio.executing()]
-    work = trio.home / f"files{life.host.me}" / "work"
-    reading, writing = os.pipe()
-    program = str(Path(__file__).parent / "apps" / "mapped.py")
-    await life.copy.errands.start([sys.executable, program], (reading, 1, 2))
-    images = [each.copy.mirror.image.files / "mapped" for each in trio.lives.values()]
-    await until(lambda: all(image.exists() and image.stat().st_size == 100_000 for image in images))
-    os.write(writing, b"1")
-    for descriptor in (reading, writing):
-        os.close(descriptor)
-    await until((work / "written").exists)
-    assert b"late" in (work / "mapped").read_bytes()
-    with capture_logs() as logs:
+    images = [each.copy.mirror.image.files / "readme" for each in trio.lives.values()]
+    readme = trio.home / f"files{life.host.me}" / "work" / "readme"
+    with capture_logs() as logs, readme.open("r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
+        memory[:] = b"late"
         comparing = asyncio.create_task(life.copy.executor.compare())
         while not comparing.done():
             await trio.ask("POST", "more")
-        await until(lambda: all(b"late" in image.read_bytes() for image in images))
+        await until(lambda: all(image.read_bytes() == b"late" for image in images))
         await life.copy.executor.compare()
-    assert [line["file"] for line in logs if line["log_level"] == "error"] == ["mapped"]
+    assert [line["file"] for line in logs if line["log_level"] == "error"] == ["readme"]
+
+
+def mapped(*how: str) -> Command:
+    return lambda work, port: [sys.executable, str(Path(__file__).parent / "apps" / "mapped.py"), *how]
+
+
+async def test_what_a_service_writes_by_mmap_is_kept(trio: Trio) -> None:
+    trio.command = mapped()
+    await trio.start()
+    with capture_logs() as logs:
+        assert [await trio.ask("POST") for _ in range(WRITES_JUDGED)][-1] == WRITES_JUDGED
+    assert IN_MEMORY not in [line["event"] for line in logs]
+    await trio.stop(trio.executing())
+    assert await trio.ask("GET") == WRITES_JUDGED
+
+
+async def test_a_service_that_keeps_its_state_in_memory_is_named_once(trio: Trio) -> None:
+    trio.command = mapped("private")
+    await trio.start()
+    with capture_logs() as logs:
+        for _ in range(2 * WRITES_JUDGED):
+            await trio.ask("POST")
+    assert [line["event"] for line in logs].count(IN_MEMORY) == 1
+
+
+async def test_the_service_waits_while_too_much_is_unshipped(trio: Trio, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "UNSHIPPED_BYTES_MAX", 100_000)
+    await trio.start()
+    await trio.ask("POST", "one")
+    life = trio.lives[trio.executing()]
+    large, data = trio.home / f"files{life.host.me}" / "work" / "large", os.urandom(300_000)
+    proposed: list[object] = []
+    with monkeypatch.context() as slow_log:
+        slow_log.setattr(life.host.ordering, "propose", lambda batch, while_low: proposed.append(batch))
+        async with trio.processes[life.host.me - 1].still:
+            large.write_bytes(data)
+        await until(lambda: proposed)
+        asking = asyncio.create_task(trio.ask("GET"))
+        await until(lambda: len(proposed) > 6)
+        gate = life.copy.executor.gate
+        assert gate is not None
+        assert not gate.held.is_set(), "it would have answered by now"
+    assert await asking == ["one"]
+    assert (life.copy.mirror.image.files / "large").read_bytes() == data

@@ -16,7 +16,8 @@ from pathlib import Path
 import pytest
 from tests.files.pair import Make, Pair
 
-from outlive.files.changes import Write
+from outlive import limits
+from outlive.files.changes import Write, pieces
 from outlive.files.sqlite import FRAME, HEADER
 
 SEEDS = 16
@@ -185,4 +186,22 @@ def test_a_frame_whose_page_is_still_to_come_is_not_committed(make: Make, tmp_pa
             with (pair.root / name).open("r+b") as file:
                 file.write(data)
         pair.look()
+        assert dump(pair.image.files, tmp_path / "one") == dump(pair.root, tmp_path / "other")
+
+
+@pytest.mark.parametrize("memory", [1_000_000, limits.UNSHIPPED_BYTES_MAX])
+def test_a_large_transaction_fits_memory_and_the_entries_of_the_log(
+    memory: int, make: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "UNSHIPPED_BYTES_MAX", memory)
+    pair = make()
+    with contextlib.closing(sqlite3.connect(pair.root / "notes.db", isolation_level=None)) as database:
+        database.execute("PRAGMA journal_mode=WAL")
+        database.execute("CREATE TABLE notes (text)")
+        pair.look()
+        for size in (3_000_000, 9, 3_000_000, 9):
+            database.execute("INSERT INTO notes VALUES (randomblob(?))", (size,))
+            changes = pair.look()
+            assert pair.capture.left_unread == (size > memory)
+            assert max(map(len, pieces(changes))) < limits.COMMAND_BYTES_MAX
         assert dump(pair.image.files, tmp_path / "one") == dump(pair.root, tmp_path / "other")

@@ -53,6 +53,8 @@ class Trio:
         self.command: Command = notebook
         self.own = home / "own"
         self.own.mkdir()
+        self.other_own: dict[ReplicaId, Path] = {}
+        """Of replicas that start from another directory."""
         self.lives: dict[ReplicaId, Life] = {}
         self.processes: list[Processes] = []
         """Of all lives: what is left of one would take the control group of the next along."""
@@ -112,7 +114,7 @@ class Trio:
         environment = {**os.environ, "PORT": str(port)}
         command = self.command(home / "work", port)
         service = ChildService(command, environment, f"127.0.0.1:{port}", lambda: None, place, processes)
-        places = Places(self.own, home / "work", ("127.0.0.1", port), f"127.0.0.1:{gate}")
+        places = Places(self.other_own.get(me, self.own), home / "work", ("127.0.0.1", port), f"127.0.0.1:{gate}")
         options = FilesOptions("bank", me, home, places)
         return host, FilesCopy(host.ordering, host.mesh, service, processes, options), gate
 

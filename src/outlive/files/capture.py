@@ -3,13 +3,13 @@
 The service stands still for it, so what is found is the directory at one instant. Nothing is lost between two looks:
 the kernel has told of each write before it returned, and so before any answer that follows it.
 
-Some writes the kernel tells late or never: those by way of memory (`mmap`) or Linux AIO. So now and then all files are
-looked through beside the service, and what `seems_different` is compared at the next look.
+The exceptions are writes by `mmap` or Linux AIO, which `unreported` finds. As a last resort all files are looked
+through now and then, beside the service, and what `seems_different` is compared at the next look.
 
 Files are compared with the image, block by block. That is always right, and takes as long as the file is large. A file
 that was renamed is compared with what the image has under the former name. Which that is, the inode tells; if it is
 wrong, as inodes are used again, more has to be sent. Of SQLite's databases only the log is read, where they have one
-(see `sqlite`).
+(see `sqlite`). Of a file that is open for appending only the end is read.
 """
 
 from __future__ import annotations
@@ -23,15 +23,22 @@ from typing import NamedTuple
 
 import structlog
 
-from outlive.files.changes import Change, File, Folder, Gone, Link, Moved, Path, Permit, Rights, Size
+from outlive import limits
+from outlive.files.changes import Change, File, Folder, Gone, Link, Moved, Path, Permit, Rights, Size, Unread, Write
 from outlive.files.compare import differences
 from outlive.files.contents import CHANGED, is_left_out, rights_of
-from outlive.files.sqlite import LOG, WalFollower, follow
+from outlive.files.open_files import only_append
+from outlive.files.sqlite import LOG, WalFollower, follow, uses_log
+from outlive.files.unreported import Pids, Unreported
 from outlive.files.watch import Watch
 
 log = structlog.get_logger(room="files")
 
 MISSED = "a change was missed, and leaves only now"
+LARGE = "a large file is read whole each time it is changed in place, and answers wait for that"
+LARGE_BYTES = 256 * 1024 * 1024
+TAIL_BYTES = 256 * 1024
+"""So much before the old end of an appended file is compared too. It differs if the file was cut meanwhile."""
 _KINDS = (stat.S_IFDIR, stat.S_IFLNK, stat.S_IFREG)
 """Sockets and pipes are names without contents: whoever uses them makes them anew."""
 
@@ -44,15 +51,27 @@ class _Found(NamedTuple):
     rights: Rights
     is_shared: bool
     """It is a file that has other names, too."""
+    size: int
+    modified: int
+
+    def is_like(self, other: _Found | None) -> bool:
+        """Say whether nothing differs but the time, which is not replicated."""
+        return other is not None and self == other._replace(modified=self.modified)
 
 
 class Capture:
     """Looks at the directory `root`, which at first holds the same as `image`."""
 
-    def __init__(self, root: bytes, image: bytes) -> None:
+    def __init__(self, root: bytes, image: bytes, pids: Pids) -> None:
         self._root = root
         self._image = image
         self._watch = Watch(root)
+        self._pids = pids
+        self.unreported = Unreported(root, pids)
+        self._mapped: set[Path] = set()
+        """Files that were mapped for writing at the last look."""
+        self._room = 0
+        """Bytes that this look may still read into memory."""
         self._logs: dict[Path, WalFollower] = {}
         """By the path of the log. Neither these nor their databases are compared."""
         self._known: dict[Path, _Found] = {}
@@ -61,11 +80,21 @@ class Capture:
         """To be compared at the next look, though the kernel may tell nothing of them."""
         self._known = self._find({b"", *self._watch.add(b"")})
         self._follow_logs(self._known)
+        for path, found in self._known.items():
+            self._warn_if_large(path, found.size)
 
     @property
     def idle(self) -> bool:
         """Whether nothing has changed since the last look."""
-        return self._watch.idle and not self.suspects
+        if self.suspects or self._mapped or not self._watch.idle:
+            return False
+        # The kernel is asked again: a mapping that has ended meanwhile shows there, as a file that was closed.
+        return not (self.unreported.mapped() or self._modified()) and self._watch.idle
+
+    @property
+    def left_unread(self) -> bool:
+        """Whether the last look found too much to hold in memory. Then the files must not change before `read` ends."""
+        return self._room < 0
 
     def close(self) -> None:
         """Look no more."""
@@ -73,27 +102,43 @@ class Capture:
         while self._logs:
             self._logs.popitem()[1].close()
 
-    def look(self) -> list[Change]:
+    def look(self) -> list[Change | Unread]:
         """Return what has changed. The service must stand still, and the image hold all that earlier looks found."""
         changed = self._changed()
-        untold = self.suspects - changed.keys()
-        self.suspects = set()
-        changed |= dict.fromkeys(untold, False)
-        changes = self._read_logs(changed)
+        still_open = changed.keys() - self._watch.closed
+        was_mapped, self._mapped = self._mapped, self.unreported.mapped()
+        unreported = was_mapped | self._mapped | (self._modified() - changed.keys())
+        suspects, self.suspects = self.suspects, set()
+        untold = suspects - changed.keys() - unreported
+        written = {path for path in still_open if not changed[path]} - unreported - suspects
+        changed = dict.fromkeys(unreported | suspects, False) | changed
+        self._room = limits.UNSHIPPED_BYTES_MAX
+        changes: list[Change | Unread] = [*self._read_logs(changed)]
         there = self._find(changed)
         there |= self._find(self._other_names(changed, there))
         gone = sorted(path for path in changed if path in self._known and path not in there)
         sources = self._sources(gone, there)
         for path, found in there.items():
-            changes += self._look_at(path, found, sources)
+            changes += map(self._bounded, self._look_at(path, found, sources, only_written=path in written))
         for path in gone:
             del self._known[path]
             if self._is(stat.S_IFDIR, os.path.dirname(path)):  # else it went with that
                 changes.append(Gone(path))
         self._follow_logs(there)
+        self.unreported.open |= {path for path in still_open if self._is(stat.S_IFREG, path)}
         for path in sorted(untold & {change.path for change in changes}):
-            log.error(MISSED, file=os.fsdecode(path), hint="see whether the service writes by mmap or Linux AIO")
+            log.error(MISSED, file=os.fsdecode(path), hint="see whether another program writes to it")
         return changes
+
+    def read(self, changes: Iterable[Change | Unread]) -> Iterator[Change]:
+        """Yield what a look has found, with the bytes that it left in the files."""
+        for change in changes:
+            if isinstance(change, Unread):
+                with open(os.path.join(self._root, change.path), "rb", buffering=0) as file:
+                    data = os.pread(file.fileno(), change.length, change.at)
+                yield Write(change.path, change.at, data)
+            else:
+                yield change
 
     def paths(self) -> set[Path]:
         """Return what there is, or has been; may run beside the service, and beside `look`."""
@@ -104,13 +149,15 @@ class Capture:
 
     def seems_different(self, path: Path) -> bool:
         """Say whether the image has something else there. It may only be about to get it, if the service writes."""
-        if path in self._logs or path + LOG in self._logs:
+        if self._is_followed(path):
             return False
         found = self._find_one(path)
-        if found is None or found != self._known.get(path) or found.kind != stat.S_IFREG:
-            return found != self._known.get(path)
+        if found is None:
+            return path in self._known
+        if not found.is_like(self._known.get(path)):
+            return True
         try:
-            return next(self._compare(path, path), None) is not None
+            return found.kind == stat.S_IFREG and next(self._compare(path, path), None) is not None
         except OSError as error:
             if error.errno not in CHANGED:
                 raise
@@ -129,6 +176,16 @@ class Capture:
                     changed[path] = True
         return changed
 
+    def _modified(self) -> set[Path]:
+        """Return the open files whose modification time has moved since they were looked at."""
+        modified = set()
+        for path in tuple(self.unreported.open):
+            if path in self._known and not self._is_followed(path):
+                with contextlib.suppress(OSError):  # it is gone, which the kernel reports
+                    if os.lstat(self._root + b"/" + path).st_mtime_ns != self._known[path].modified:
+                        modified.add(path)
+        return modified
+
     def _find(self, paths: Collection[Path]) -> dict[Path, _Found]:
         """Return what has these names now, directories first. What is behind a link is not in the directory."""
         there: dict[Path, _Found] = {}
@@ -145,13 +202,20 @@ class Capture:
         """Return what has a name now, if that is to be kept."""
         try:
             found = os.lstat(place := os.path.join(self._root, path))
-        except FileNotFoundError:
+        except (FileNotFoundError, NotADirectoryError):
             return None
         kind = stat.S_IFMT(found.st_mode)
         is_file = kind == stat.S_IFREG
         if kind not in _KINDS or (is_file and is_left_out(place)):
             return None
-        return _Found(found.st_ino, kind, rights_of(found), is_file and found.st_nlink > 1)
+        return _Found(
+            found.st_ino,
+            kind,
+            rights_of(found),
+            is_file and found.st_nlink > 1,
+            found.st_size * is_file,
+            found.st_mtime_ns,
+        )
 
     def _other_names(self, changed: Collection[Path], there: dict[Path, _Found]) -> set[Path]:
         """Return what else the files are called that have changed: the kernel tells of a write by one name."""
@@ -178,15 +242,18 @@ class Capture:
 
     # --- what is there -----------------------------------------------------------------------------------------------
 
-    def _look_at(self, path: Path, found: _Found, sources: dict[int, Path]) -> Iterator[Change]:
-        """Yield what makes the same of what the image has under this name, or has had under another."""
+    def _look_at(self, path: Path, found: _Found, sources: dict[int, Path], *, only_written: bool) -> Iterator[Change]:
+        """Yield what makes the same of what the image has under this name, or has had under another.
+
+        `only_written` says that nobody has closed, renamed or mapped the file since the last look.
+        """
         if found.kind == stat.S_IFLNK:
             target = os.readlink(os.path.join(self._root, path))
             if not self._is(stat.S_IFLNK, path) or os.readlink(os.path.join(self._image, path)) != target:
                 yield Link(path, target)
         else:
             source = path if self._is(found.kind, path) else None
-            to_compare = found.kind == stat.S_IFREG and path not in self._logs and path + LOG not in self._logs
+            to_compare = found.kind == stat.S_IFREG and not self._is_followed(path)
             if to_compare:
                 source = sources.pop(found.inode, source)
             if source is None:
@@ -194,12 +261,34 @@ class Capture:
             elif source != path:
                 yield Moved(path, source)
             if to_compare:
-                yield from self._compare(path, source)
+                start = self._unchanged_bytes(path, found) if only_written and source == path else 0
+                yield from self._compare(path, source, start)
+                if not start and source is not None and self._known[source].size < LARGE_BYTES:
+                    self._warn_if_large(path, found.size)
             if source is not None and self._known[source].rights != found.rights:
                 yield Permit(path, found.rights)
         self._known[path] = found
 
-    def _compare(self, path: Path, source: Path | None) -> Iterator[Change]:
+    def _unchanged_bytes(self, path: Path, found: _Found) -> int:
+        """Return the old size of a file that was only appended to, else 0."""
+        size = self._known[path].size
+        if not TAIL_BYTES < size < found.size or found.is_shared or not only_append(self._pids(), found.inode):
+            return 0
+        writes = (change for change in self._compare(path, path, size - TAIL_BYTES) if isinstance(change, Write))
+        first = next(writes, None)
+        return size if first is None or first.at >= size else 0
+
+    def _bounded(self, change: Change) -> Change | Unread:
+        if not isinstance(change, Write):
+            return change
+        self._room -= len(change.data)
+        return Unread(change.path, change.at, len(change.data)) if self.left_unread else change
+
+    def _warn_if_large(self, path: Path, size: int) -> None:
+        if size >= LARGE_BYTES and not uses_log(os.path.join(self._root, path)):
+            log.warning(LARGE, file=os.fsdecode(path), mib=size >> 20, hint="with SQLite, set journal_mode=WAL")
+
+    def _compare(self, path: Path, source: Path | None, start: int = 0) -> Iterator[Change]:
         """Yield what makes the file that the image has as `source`, or an empty one, like the one that is there."""
         with contextlib.ExitStack() as stack:
             new = stack.enter_context(open(os.path.join(self._root, path), "rb", buffering=0)).fileno()
@@ -209,9 +298,12 @@ class Capture:
             size = os.fstat(new).st_size
             if size != (0 if old is None else os.fstat(old).st_size):
                 yield Size(path, size)
-            yield from differences(path, new, old)
+            yield from differences(path, new, old, start)
 
     # --- SQLite ------------------------------------------------------------------------------------------------------
+
+    def _is_followed(self, path: Path) -> bool:
+        return path in self._logs or path + LOG in self._logs
 
     def _read_logs(self, changed: dict[Path, bool]) -> list[Change]:
         """Return what is new in the logs. Where one may not tell all, it and its database are to be compared."""

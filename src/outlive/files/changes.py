@@ -102,6 +102,14 @@ class Keyed(msgspec.Struct, frozen=True, array_like=True, tag=9):
     """What it was answered, if it was; empty if that is too long to be kept."""
 
 
+class Unread(NamedTuple):
+    """Stands for a `Write` whose bytes are still in the file. It is read before it goes into the log."""
+
+    path: Path
+    at: int
+    length: int
+
+
 FileChange = Folder | File | Link | Permit | Size | Write | Gone | Moved | Folded
 Change = FileChange | Keyed
 
@@ -110,6 +118,7 @@ _decoder = msgspec.msgpack.Decoder(list[Change])
 _LENGTH = struct.Struct(">I")
 _FIXED_BYTES = 64
 """What a change may take beside its path and data."""
+_SMALL_BYTES = 64 * 1024
 _LEVEL = 1
 """Of zlib's compression: more costs the leader more than the log saves."""
 
@@ -119,23 +128,39 @@ def pack(changes: Sequence[Change]) -> bytes:
     return zlib.compress(_encoder.encode(changes), _LEVEL)
 
 
-def weight(change: Change) -> int:
+def weight(change: Change | Unread) -> int:
     """Return about how many bytes a change takes before it is compressed."""
+    if isinstance(change, Unread):
+        return change.length
     data = change.data if isinstance(change, Write | Keyed) else None
     return _FIXED_BYTES + len(change.path) + len(data or b"")
+
+
+def is_small(changes: Iterable[Change | Unread]) -> bool:
+    """Say whether these are packed within a millisecond: sooner than a thread would begin to."""
+    return sum(map(weight, changes)) < _SMALL_BYTES
 
 
 def pieces(changes: Iterable[Change]) -> Iterator[bytes]:
     """Yield changes packed, in pieces that fit an entry of the log; at least one."""
     gathered: list[Change] = []
     size = 0
-    for change in changes:
+    for change in _split(changes):
         gathered.append(change)
         size += weight(change)
         if size >= limits.PIECE_BYTES:
             yield pack(gathered)
             gathered, size = [], 0
     yield pack(gathered)
+
+
+def _split(changes: Iterable[Change]) -> Iterator[Change]:
+    for change in changes:
+        if isinstance(change, Write) and len(change.data) > limits.PIECE_BYTES:
+            for at in range(0, len(change.data), limits.PIECE_BYTES):
+                yield Write(change.path, change.at + at, change.data[at : at + limits.PIECE_BYTES])
+        else:
+            yield change
 
 
 def unpack(data: bytes) -> list[Change]:

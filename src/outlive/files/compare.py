@@ -12,13 +12,12 @@ _CHUNK_BYTES = 128 * 1024
 """Two of them stay in the cache of a processor."""
 
 
-def differences(path: Path, new: int, old: int | None) -> Iterator[Write]:
-    """Yield what the open file `new` holds and `old` does not; without `old`, whatever is not zero.
+def differences(path: Path, new: int, old: int | None, at: int = 0) -> Iterator[Write]:
+    """Yield what the open file `new` holds from `at` on and `old` does not; without `old`, whatever is not zero.
 
     Beyond its end a file counts as zeros, which is what a file holds that was made longer.
     """
     now, before = bytearray(_CHUNK_BYTES), bytearray(_CHUNK_BYTES)
-    at = 0
     while length := os.preadv(new, [now], at):
         known = 0 if old is None else os.preadv(old, [before], at)
         if known < length:

@@ -15,6 +15,7 @@ from outlive.files.catch_up import CatchUp, reach
 from outlive.files.door import Door
 from outlive.files.errands import Errands
 from outlive.files.executor import Executor, Me, Places
+from outlive.files.first_image import FirstImage
 from outlive.files.gate import WELCOME, Client, Gate, Guest, Passage
 from outlive.files.http_door import HttpDoor
 from outlive.files.keyed_gate import KeyedGate
@@ -45,6 +46,8 @@ class FilesOptions(NamedTuple):
     """Clients speak HTTP/1.1."""
     key_scope: tuple[str, ...] = ("Authorization",)
     """Fields that tell whose an `Idempotency-Key` is."""
+    own_is_shared: bool = False
+    """All replicas start from the very same directory."""
 
 
 class FilesCopy:
@@ -65,7 +68,9 @@ class FilesCopy:
         self.mirror = mirror = Mirror(ordering, options.data / "files", ordering.membership.origin)
         mirror.on_lead = self._follow_lead
         me = Me(options.me, rng.randbytes(16))
-        self.executor = Executor(me, ordering, mirror, service, processes, options.places, self._open_gate)
+        own = None if options.own_is_shared else options.places.own
+        self._first = FirstImage(options.me, own, options.data, ordering, mirror, MeshChannel(mesh, Channel.ANSWERS))
+        self.executor = Executor(me, ordering, mirror, self._first, service, processes, options.places, self._open_gate)
         self.executor.on_open = lambda: self.on_turn()
         self.errands = Errands(mirror, self.executor)
         self.executor.no_room = self._no_room
@@ -75,7 +80,7 @@ class FilesCopy:
         channel = MeshChannel(mesh, Channel.STATE)
         self._transfer = Transfer(channel, store, ordering, lambda: reach(mirror, ordering), rng)
         mesh.subscribe(Channel.STATE, self._transfer.on_message)
-        mesh.subscribe(Channel.ANSWERS, lambda sender, payload: None)  # a peer's settings may differ
+        mesh.subscribe(Channel.ANSWERS, self._first.on_message)
         self._catch_up = CatchUp(
             options.cluster, ordering, mirror, store, self._transfer, lambda: self.executor.gate is not None
         )
@@ -88,8 +93,9 @@ class FilesCopy:
         """Execute the service when it is this replica's turn, and keep the image; ends by being cancelled."""
         parts = (self.mirror, self.executor, self._transfer, self._catch_up, self._comparison)
         tasks = [asyncio.create_task(part.run()) for part in parts]
+        tasks.append(asyncio.create_task(self._first.check()))
         try:
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
             for task in done:
                 task.result()  # a TaskGroup would wrap what went wrong, and its exit code would be lost
         finally:

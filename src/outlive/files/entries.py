@@ -26,6 +26,15 @@ NOTHING = Name(0, 0)
 """Before the first image."""
 
 
+class Source(NamedTuple):
+    """A directory of the user's that the first image can be made from."""
+
+    replica: ReplicaId = ReplicaId(0)
+    path: str = ""
+    digest: bytes = b""
+    """Empty if the directory is."""
+
+
 class Lead(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """A replica wants to execute the service."""
 
@@ -36,6 +45,8 @@ class Lead(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """Where the newest reign began that it knew of."""
     gate: str = ""
     """Where the others bring its clients, "host:port"."""
+    source: Source = Source()
+    """What it will make the first image from, if there is none yet."""
 
 
 class Update(msgspec.Struct, frozen=True, array_like=True, tag=1):

@@ -23,15 +23,16 @@ from outlive import limits
 from outlive.durable import remove_tree
 from outlive.errors import Misuse, StorageBroken
 from outlive.files.capture import Capture
-from outlive.files.changes import Change, Keyed, weight
+from outlive.files.changes import Change, Keyed, Unread, is_small
 from outlive.files.contents import contents
 from outlive.files.entries import NOTHING, Lead, Name, Update, batch_of, entries_for
+from outlive.files.first_image import FirstImage
 from outlive.files.gate import Gate
 from outlive.files.mirror import Mirror, in_thread
 from outlive.files.outside import NOT_HERE, UNKNOWN, Replacement, copy_out
 from outlive.files.own import own_contents
 from outlive.files.reigns import Reign
-from outlive.files.strays import open_addresses, strays
+from outlive.files.strays import Warnings
 from outlive.ordering import Ordering
 from outlive.replica.processes import Processes
 from outlive.replica.service import NOT_UP, Prepare, Service
@@ -39,17 +40,10 @@ from outlive.types import Index, ReplicaId, Slot
 
 log = structlog.get_logger(room="files")
 
-STRAYS_SECONDS = 2.0
-"""The service's open files are looked at this often, for those that the other replicas do not get."""
-STRAYS_MAX = 20
-"""So many of them are named: a service may open a new one for each request."""
-PACKED_AT_ONCE_BYTES = 64 * 1024
-"""Fewer changes of files are compressed within a millisecond: sooner than a thread would begin to."""
-
+OPEN_FILES_SECONDS = 2.0
+"""How often the service's open files and sockets are listed."""
 REST = 20
 """So many times as long as it reads, whoever compares the service's files with the image rests: 5 % of a disk do."""
-ELSEWHERE = "have it write to {files}, or name the directory that it writes to with --files"
-PAST_US = "have it listen at 127.0.0.1: what it answers by this way may be lost with its machine"
 
 
 class Places(NamedTuple):
@@ -83,6 +77,7 @@ class Executor:
         me: Me,
         ordering: Ordering,
         mirror: Mirror,
+        first: FirstImage,
         service: Service,
         processes: Processes,
         places: Places,
@@ -94,6 +89,7 @@ class Executor:
         self._me = me
         self._ordering = ordering
         self._mirror = mirror
+        self._first = first
         self._processes = processes
         self._places = places
         self._open_gate = open_gate
@@ -102,8 +98,7 @@ class Executor:
         self._numbers = itertools.count()
         """Of updates."""
         self._capture: Capture | None = None
-        self._named: set[str] = set()
-        """Files elsewhere, and open addresses, of which the operator was told."""
+        self._warnings = Warnings(places.work, places.shown)
         self._progress = asyncio.Event()
         """Set when more of the log was applied."""
         mirror.on_progress = self._progress.set
@@ -141,11 +136,12 @@ class Executor:
         self._progress.set()
 
     def _take_over(self, reign: Reign) -> None:
-        """Ask to be the next, or have another one lead that has room for what the service will write."""
-        if self._ordering.writable or self.no_room():
-            self._ordering.propose(batch_of(Lead(*self._me, reign.began, self._places.gate)), while_low=True)
-        else:
+        """Ask to be the next, or have another replica lead: one that has the first files, or room for new ones."""
+        if self._first.is_elsewhere or not (self._ordering.writable or self.no_room()):
             self._ordering.hand_over()
+        elif self._first.may_lead:
+            lead = Lead(*self._me, reign.began, self._places.gate, self._first.source)
+            self._ordering.propose(batch_of(lead), while_low=True)
 
     # --- one reign ---------------------------------------------------------------------------------------------------
 
@@ -174,33 +170,19 @@ class Executor:
         if self.replacement is not None:
             reign = await self._replace(self.replacement, reign)
         await self._start_service(self._begin_anew)
-        assert self._capture is not None
+        capture = self._capture
+        assert capture is not None
+        await asyncio.to_thread(capture.unreported.find_open)
         self.gate = gate = self._open_gate()
         self.on_open()
-        beside = [
-            asyncio.create_task(duty)
-            for duty in (self._keep_alive(), self._watch_elsewhere(), self._compare_now_and_then())
-        ]
+        duties = (self._keep_alive(), self._watch_open_files(capture), self._compare_now_and_then())
+        beside = [asyncio.create_task(duty) for duty in duties]
         try:
-            while True:
+            while after := await self._round(reign, gate, capture):
+                reign = after
                 for task in beside:
                     if task.done():
                         task.result()  # if the service can't be started again, clients must not wait for it here
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(limits.SHIP_SECONDS):  # wait_for may lose a cancellation
-                        await gate.held.wait()
-                async with self._mirror.changing:
-                    if self._mirror.reign != reign:
-                        return  # the image may be another one's
-                    answers = gate.note()
-                    changes = await self._look(self._capture, gate.notes)
-                if changes:
-                    reign = await self._count(reign, changes)
-                elif answers:
-                    await self.barrier()
-                    if self._mirror.reign != reign:
-                        return  # somebody else may have answered writes since
-                gate.release(answers)
         finally:
             for task in beside:
                 task.cancel()
@@ -225,34 +207,66 @@ class Executor:
         self.replacement.done.set_result(outcome)
         self.replacement = None
 
-    async def _look(self, capture: Capture, notes: list[Keyed]) -> list[Change]:
-        """Return what the service has changed, and take the notes that belong to it.
+    # --- one round ---------------------------------------------------------------------------------------------------
 
-        If the kernel tells of nothing, the service need not stand still.
+    async def _round(self, reign: Reign, gate: Gate, capture: Capture) -> Reign | None:
+        """Release the answers that have arrived, once it is safe. Return what holds then; None if the reign is over."""
+        if not gate.held.is_set():
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(limits.SHIP_SECONDS):  # wait_for may lose a cancellation
+                    await gate.held.wait()
+        with contextlib.ExitStack() as stop:
+            async with self._mirror.changing:
+                if self._mirror.reign != reign:
+                    return None  # the image may be another one's
+                answers = gate.note()
+                changes = await self._look(capture, gate, stop)
+            if changes:
+                reign = await self._count(reign, capture.read(changes), small=is_small(changes))
+            elif answers:
+                await self.barrier()
+                if self._mirror.reign != reign:
+                    return None  # somebody else may have answered writes since
+        gate.release(answers)
+        return reign
+
+    async def _look(self, capture: Capture, gate: Gate, stop: contextlib.ExitStack) -> list[Change | Unread]:
+        """Return what the service has changed, with the notes of keys that belong to it.
+
+        The service stands still until `stop` is closed. That is at once, unless there is too much to hold in memory.
         """
-        changes: list[Change] = []
-        count = len(notes)
+        changes: list[Change | Unread] = []
+        count = len(gate.notes)
         if not capture.idle:
-            async with self._processes.still:
-                changes, count = await in_thread(self._look_while_stopped, capture, notes)
-        changes += notes[:count]
-        del notes[:count]
+            await self._processes.still.acquire()
+            stop.callback(self._processes.still.release)
+            changes, count = await in_thread(self._look_while_stopped, capture, gate.notes, stop)
+            if not capture.left_unread:
+                stop.close()
+        gate.updates += bool(changes)
+        changes += gate.notes[:count]
+        del gate.notes[:count]
         return changes
 
-    def _look_while_stopped(self, capture: Capture, notes: list[Keyed]) -> tuple[list[Change], int]:
+    def _look_while_stopped(
+        self, capture: Capture, notes: list[Keyed], stop: contextlib.ExitStack
+    ) -> tuple[list[Change | Unread], int]:
         """Return also how many notes there are. Now the files hold nothing of any request that is not among them, and
         all of those that have been answered."""
-        with self._processes.stopped():
-            return capture.look(), len(notes)
+        with contextlib.ExitStack() as moment:
+            moment.enter_context(self._processes.stopped())
+            changes = capture.look()
+            if capture.left_unread:
+                stop.enter_context(moment.pop_all())
+            return changes, len(notes)
 
-    async def _count(self, reign: Reign, changes: Iterable[Change]) -> Reign:
+    async def _count(self, reign: Reign, changes: Iterable[Change], *, small: bool = False) -> Reign:
         """Return what holds once these changes have counted. If another replica comes to lead, they never do."""
         entry = None
-        at_once = isinstance(changes, list) and sum(map(weight, changes)) < PACKED_AT_ONCE_BYTES
         entries = entries_for(Name(reign.began, next(self._numbers)), reign.last, changes)
         while not isinstance(entry, Update):
             # That may have to read and pack a lot.
-            entry = next(entries) if at_once else await asyncio.to_thread(next, entries)
+            entry = next(entries) if small else await asyncio.to_thread(next, entries)
             reign = reign.after(self._mirror.index, entry)
             while self._mirror.reign != reign:  # one who leads no longer may drop what it was given
                 taken = self._ordering.propose(batch_of(entry), while_low=True)  # the service has done it already
@@ -299,21 +313,11 @@ class Executor:
             log.warning("the service has ended")
             await self._start_service()
 
-    async def _watch_elsewhere(self) -> None:
-        """Name the files that the service writes and that the others do not get, and where it lets anybody in.
-
-        Some are enough.
-        """
-        while len(self._named) < STRAYS_MAX:
-            pids = await asyncio.to_thread(self._processes.pids)
-            found = await asyncio.to_thread(strays, pids, self._places.work, self._places.shown)
-            for file in sorted(found - self._named):
-                log.warning("the service writes a file that is not replicated", file=file, hint=ELSEWHERE)
-            addresses = await asyncio.to_thread(open_addresses, pids)
-            for address in sorted(addresses - self._named):
-                log.warning("clients may come to the service past this replica", address=address, hint=PAST_US)
-            self._named |= found | addresses
-            await asyncio.sleep(STRAYS_SECONDS)
+    async def _watch_open_files(self, capture: Capture) -> None:
+        while True:
+            await asyncio.to_thread(lambda: self._warnings.check(self._processes.pids()))
+            await asyncio.sleep(OPEN_FILES_SECONDS)
+            await asyncio.to_thread(capture.unreported.find_open)
 
     async def _compare_now_and_then(self) -> None:
         while True:
@@ -347,7 +351,7 @@ class Executor:
         remove_tree(work)
         if subprocess.run(("cp", "-a", "--reflink=auto", image, work), check=False).returncode:
             raise StorageBroken(f"the image can't be copied to {work}", "see whether there is room")
-        self._capture = Capture(os.fsencode(work), os.fsencode(image))
+        self._capture = Capture(os.fsencode(work), os.fsencode(image), self._processes.started)
 
     async def _end_service(self) -> None:
         """End the service with all that it has started, and drop what it answered."""

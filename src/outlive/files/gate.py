@@ -82,6 +82,8 @@ class Gate(Passage):
         """Of requests with a key, in the order in which they were begun or answered."""
         self.log_index: Callable[[], Index] = lambda: 0
         """Tells how far the log is."""
+        self.updates = 0
+        """How many looks have found changed files."""
         self.held = asyncio.Event()
         """Set while answers wait."""
         self._answers: list[tuple[Client, bytes]] = []

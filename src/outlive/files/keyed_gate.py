@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from typing import cast
 
 import msgspec
+import structlog
 
 from outlive import limits
 from outlive.files.changes import Keyed
@@ -27,6 +28,14 @@ from outlive.replica.desk import KEY_IN_FLIGHT, OVERLOADED
 from outlive.replica.sessions import KEY_REUSED, WINDOW_EXPIRED
 from outlive.types import Outcome
 
+log = structlog.get_logger(room="files")
+
+IN_MEMORY = "most answered writes change no file: what the service keeps in memory is lost with its machine"
+OTHER_WAY = "leave out --files to replicate its requests; `outlive doctor` tells which way fits"
+WRITES_JUDGED = 20
+"""Fewer say little: a login or a search can be a POST that stores nothing."""
+_WRITES = (b"POST /", b"PUT /", b"PATCH /", b"DELETE /", KEYED)
+_SUCCESS = (b"HTTP/1.1 2", b"HTTP/1.0 2")
 NO_KEY = problem(400, "bad_request", "A field makes no sense", MEANT)
 REFUSALS = (KEY_IN_FLIGHT, KEY_REUSED, OVERLOADED, UNKNOWN, WINDOW_EXPIRED)
 _encode = msgspec.msgpack.Encoder().encode
@@ -46,6 +55,16 @@ class KeyedGate(Gate):
         self.under_way: set[bytes] = set()
         """Ids of requests whose answers have not left."""
         self._find = find
+        self._writes = self._unstored = 0
+        self._warned = False
+
+    def count_write(self, *, stored: bool) -> None:
+        """Count a successful write, and warn once if most of them change no file."""
+        self._writes += 1
+        self._unstored += not stored
+        if self._writes >= WRITES_JUDGED and 2 * self._unstored > self._writes and not self._warned:
+            self._warned = True
+            log.warning(IN_MEMORY, hint=OTHER_WAY)
 
     def begin(self, note: Keyed) -> None:
         """The service is about to get a request."""
@@ -82,11 +101,15 @@ class Caller(Client):
         self._answered = False
         self._left = False
         """The answer has left the gate, or never will."""
+        self._updates_before: int | None = None
+        """The gate's `updates` when a write came that is not answered yet."""
 
     # --- from the client ---------------------------------------------------------------------------------------------
 
     def send(self, data: bytes) -> None:
         """Pass on what the client sent, or collect it."""
+        if data.startswith(_WRITES):
+            self._updates_before = self._gate.updates
         if self._new and data.startswith(KEYED):
             self._request, data = bytearray(), data.removeprefix(KEYED)
         self._new = False
@@ -179,6 +202,9 @@ class Caller(Client):
 
     def answer(self, data: bytes) -> None:
         """Let an answer go. What it tells has counted, so a repeat is answered from there."""
+        if self._updates_before is not None and data.startswith(_SUCCESS):
+            self._gate.count_write(stored=self._gate.updates > self._updates_before)
+        self._updates_before = None
         super().answer(data)
         if self._note and not self._left:
             self._left = True

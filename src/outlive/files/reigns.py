@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from outlive.files.entries import NOTHING, Entry, Lead, Name, Part
+from outlive.files.entries import NOTHING, Entry, Lead, Name, Part, Source
 from outlive.types import Index, ReplicaId
 
 
@@ -30,12 +30,15 @@ class Reign(NamedTuple):
     """The update whose parts have counted last,"""
     parts: int = 0
     """and how many of them."""
+    source: Source = Source()
+    """What the first image is made from."""
 
     def after(self, index: Index, entry: Entry) -> Reign:
         """Return what holds after the entry at `index`: the same object if that does not count."""
         if isinstance(entry, Lead):
             counts = entry.after == self.began
-            return Reign(index, entry.replica, entry.life, entry.gate, self.last) if counts else self
+            source = entry.source if self.last == NOTHING else self.source
+            return Reign(index, entry.replica, entry.life, entry.gate, self.last, source=source) if counts else self
         if entry.name.began != self.began:
             return self
         parts = self.parts if self.coming == entry.name else 0

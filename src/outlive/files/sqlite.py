@@ -22,6 +22,7 @@ import os
 import struct
 from typing import NamedTuple
 
+from outlive import limits
 from outlive.files.changes import Change, Folded, Path, Size, Write
 
 LOG = b"-wal"
@@ -66,7 +67,11 @@ class WalFollower:
         self._database = database
         self._place = place
         self._log = log
-        self._begin(header)
+        self._header = header
+        self._committed = HEADER.size + self._count_committed() * header.frame_bytes
+        """Nothing before this place changes any more, unless the log begins anew."""
+        self._rest = [] if self._is_long(header, self._committed) else self._frames()
+        """Frames that were told of the place after that."""
 
     def close(self) -> None:
         """Let go of the log."""
@@ -75,19 +80,23 @@ class WalFollower:
     def look(self) -> list[Change] | None:
         """Return what is new; None if something may have been missed, so that the files have to be compared."""
         header = _Header.read(self._log)
+        if self._is_long(self._header, self._committed):
+            return None
         if header == self._header:
             return self._news()
         if header is None or not header.follows(self._header) or not self._has_rest(header):
             return None
-        return [*self._fold(), *self._begin(header)]
+        return None if self._is_long(header, HEADER.size) else [*self._fold(), *self._begin(header)]
+
+    def _is_long(self, header: _Header, start: int) -> bool:
+        """Say whether more frames follow `start` than may be held in memory."""
+        far = start + limits.UNSHIPPED_BYTES_MAX // header.frame_bytes * header.frame_bytes
+        frame = os.pread(self._log, FRAME.size, far)
+        return len(frame) == FRAME.size and FRAME.unpack(frame)[2:4] == header.salts
 
     def _begin(self, header: _Header) -> list[Change]:
         """Follow the log from its header on; return all that it holds."""
-        self._header = header
-        self._committed = HEADER.size
-        """Nothing before this place changes any more, unless the log begins anew."""
-        self._rest: list[bytes] = []
-        """Frames that were told of the place after that."""
+        self._header, self._committed, self._rest = header, HEADER.size, []
         return [Write(self._database + LOG, 0, os.pread(self._log, HEADER.size, 0)), *self._news()]
 
     def _news(self) -> list[Change]:
@@ -156,13 +165,13 @@ def follow(root: bytes, database: Path) -> WalFollower | None:
     place = os.path.join(root, database)
     log = os.open(place + LOG, os.O_RDONLY | os.O_NOFOLLOW)
     header = _Header.read(log)
-    if header is not None and _uses_log(place):
+    if header is not None and uses_log(place):
         return WalFollower(database, place, log, header)
     os.close(log)
     return None
 
 
-def _uses_log(database: bytes) -> bool:
+def uses_log(database: bytes) -> bool:
     """Say whether a file is a database that is written by way of its log."""
     with open(database, "rb", buffering=0) as file:
         start = file.read(20)

@@ -4,22 +4,47 @@ whoever comes to execute it; and addresses by which clients could get answers th
 
 from __future__ import annotations
 
-import contextlib
-import os
 import re
-import stat
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from pathlib import Path
 
+import structlog
+
 from outlive.addresses import is_loopback, join_address
+from outlive.files.open_files import descriptors
 from outlive.replica.listeners import UNSEEN, listening
+
+log = structlog.get_logger(room="files")
 
 LOGS = re.compile(r"/logs?/|\.log(\.\d+)?$")
 PASSING = re.compile("/(tmp|var/tmp|run|dev|proc|sys)/")
 """Matches directories whose contents a service can do without."""
 IPV4_MAPPED = "::ffff:"
-_STANDARD = {"0", "1", "2"}
-"""Descriptors that come from us."""
+NAMED_MAX = 20
+"""A service may open a new file for each request."""
+ELSEWHERE = "have it write to {files}, or name the directory that it writes to with --files"
+PAST_US = "have it listen at 127.0.0.1: what it answers by this way may be lost with its machine"
+_LAST_STANDARD_STREAM = 2
+
+
+class Warnings:
+    """Names each such file and address in the log, once. For `work` and `shown`, see `strays`."""
+
+    def __init__(self, work: Path, shown: Path | None) -> None:
+        self._work = work
+        self._shown = shown
+        self._named: set[str] = set()
+
+    def check(self, pids: Collection[int]) -> None:
+        """Look at these processes. Blocks for some milliseconds."""
+        if len(self._named) >= NAMED_MAX:
+            return
+        files, addresses = strays(pids, self._work, self._shown), open_addresses(pids)
+        for file in sorted(files - self._named):
+            log.warning("the service writes a file that is not replicated", file=file, hint=ELSEWHERE)
+        for address in sorted(addresses - self._named):
+            log.warning("clients may come to the service past this replica", address=address, hint=PAST_US)
+        self._named |= files | addresses
 
 
 def strays(pids: Iterable[int], work: Path, shown: Path | None = None) -> set[str]:
@@ -27,12 +52,7 @@ def strays(pids: Iterable[int], work: Path, shown: Path | None = None) -> set[st
 
     They may know that as `shown`. Beside `work` are the other directories of this copy, wherever they may be.
     """
-    found = set()
-    for pid in pids:
-        with contextlib.suppress(OSError):  # it has ended
-            for descriptor in set(os.listdir(f"/proc/{pid}/fd")) - _STANDARD:
-                with contextlib.suppress(OSError):  # it was closed
-                    found |= _written(pid, descriptor)
+    found = {one.name for one in descriptors(pids) if one.number > _LAST_STANDARD_STREAM}  # those come from us
     inside = (str(work) + "/", str(shown or work) + "/")
     elsewhere = {name for name in found if not name.startswith(inside) and not LOGS.search(name)}
     return {name for name in elsewhere if Path(name).is_relative_to(work.parent) or not PASSING.match(name)}
@@ -43,12 +63,3 @@ def open_addresses(pids: Iterable[int]) -> set[str]:
     places = set().union(*listening(pids).values()) - {UNSEEN}
     hosts = ((host.removeprefix(IPV4_MAPPED), port) for host, port in places)
     return {join_address(host, port) for host, port in hosts if not is_loopback(host)}
-
-
-def _written(pid: int, descriptor: str) -> set[str]:
-    """Return the name of the file behind a descriptor, if there is one and it may be written."""
-    flags = re.search(r"^flags:\s*(\d+)", Path(f"/proc/{pid}/fdinfo/{descriptor}").read_text(), re.MULTILINE)
-    file = f"/proc/{pid}/fd/{descriptor}"
-    status = os.stat(file)
-    writes = flags is not None and int(flags[1], 8) & os.O_ACCMODE != os.O_RDONLY
-    return {os.readlink(file)} if writes and status.st_nlink and stat.S_ISREG(status.st_mode) else set()

@@ -38,6 +38,8 @@ class Watch:
         self._directories: dict[int, Path] = {}
         self._unwatched: set[Path] = set()
         """Directories for which there was no watch left: anything may have changed there."""
+        self.closed: set[Path] = set()
+        """Of the files that `read` returned last, those that a writer has closed."""
         self._told = False
         """The operator knows of these."""
         self.add(b"")
@@ -92,12 +94,15 @@ class Watch:
         """
         changed: dict[Path, bool] = {}
         lost = False
+        self.closed = set()
         for number, mask, _, name in self._notify.read(timeout=0):
             lost |= bool(mask & flags.Q_OVERFLOW)
             if number not in self._directories or not name:
                 continue
             path = os.path.join(self._directories[number], os.fsencode(name))
             changed[path] = changed.get(path, False) or bool(mask & _NAMED)
+            if mask & flags.CLOSE_WRITE:
+                self.closed.add(path)
             if mask & flags.ISDIR and mask & _ARRIVED:
                 changed |= dict.fromkeys(self.add(path), True)
         unwatched, self._unwatched = self._unwatched, set()

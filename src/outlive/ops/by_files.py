@@ -49,7 +49,9 @@ class ByFiles:
         places = Places(Path(files.own), Path(files.work), split_address(config.app.address), files.gate, shown)
         me = ReplicaId(config.replica)
         scope = tuple(config.http.key_scope)
-        options = FilesOptions(config.cluster, me, data_dir, places, files.protocol == "http", scope)
+        options = FilesOptions(
+            config.cluster, me, data_dir, places, files.protocol == "http", scope, files.own_is_shared
+        )
         self._copy = copy = FilesCopy(ordering, mesh, self._service, processes, options)
         copy.on_turn = turned
         port, home, root = places.address[1], Path(files.work).parent, Path(files.project)

@@ -389,6 +389,7 @@ def _files_config(
         shown=place if project.whole else "",
         gate=f"{HOST}:{each.gate}",
         protocol=run.protocol,
+        own_is_shared=True,
     )
 
 

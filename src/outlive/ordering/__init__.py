@@ -79,7 +79,10 @@ class Ordering(Protocol):
         ...
 
     def read_barrier(self, done: Callable[[Slot], None]) -> None:
-        """Call `done` with a point no older than any write answered before now (P3); it may take for ever."""
+        """Call `done` with a point no earlier than anything delivered at any replica before now. It may take for ever.
+
+        Answered writes alone are not enough (P3): by files, a read may have shown a change that nobody was waiting for.
+        """
         ...
 
     def entries(self, after: Slot) -> list[Delivered]:

@@ -39,6 +39,7 @@ MARK = "OUTLIVE_SERVICE"
 _RLIMIT_LOCKS = 10
 """How many files a process may lock: ignored since Linux 2.4.25, see getrlimit(2)."""
 _LIST_BYTES = 1024 * 1024
+_EVENTS_BYTES = 256
 _PR_SET_CHILD_SUBREAPER = 36
 _LIBC = ctypes.CDLL(None, use_errno=True)
 _STANDING = b"TtZX"
@@ -59,6 +60,10 @@ class Processes(Protocol):
 
     def pids(self) -> list[int]:
         """Return who they are. Blocks for some milliseconds."""
+        ...
+
+    def started(self) -> list[int]:
+        """Return at least those that come from this sidecar. Quick enough to be asked before each answer."""
         ...
 
     def kill(self) -> None:
@@ -111,6 +116,8 @@ class ControlGroup:
         """Return the members."""
         return [int(pid) for pid in os.pread(self._members, _LIST_BYTES, 0).split()]
 
+    started = pids
+
     def kill(self) -> None:
         """Kill the group."""
         os.write(self._kill, b"1")
@@ -123,7 +130,7 @@ class ControlGroup:
         """Freeze the group."""
         os.write(self._freeze, b"1")
         try:
-            while b"frozen 1" not in os.pread(self._events, _LIST_BYTES, 0):
+            while b"frozen 1" not in os.pread(self._events, _EVENTS_BYTES, 0):
                 time.sleep(0)  # a thread that waits for the disk comes first
             yield
         finally:
@@ -162,6 +169,13 @@ class Family:
         marked = [pid for pid in psutil.pids() if self._is_marked(pid)]
         self._bury_orphans()
         return sorted({*marked, *_descendants(marked)})
+
+    def started(self) -> list[int]:
+        """Return who is below this process, as all orphans are."""
+        found = [*filter(self._is_marked, _children(os.getpid()))]
+        for pid in found:
+            found += _children(pid)
+        return found
 
     def kill(self) -> None:
         """Kill all while none is born, again until none is left: those of an earlier sidecar don't stand still."""

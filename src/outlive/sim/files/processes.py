@@ -24,6 +24,8 @@ class Processes:
         """Return nobody: no file is written elsewhere."""
         return []
 
+    started = pids
+
     def kill(self) -> None:
         """End all."""
         for program in self._programs:

@@ -118,7 +118,7 @@ class FilesMachine(Machine):
 
     def __init__(self, me: ReplicaId, founding: Membership, disk: Disk, directory: Path, world: Surroundings) -> None:
         super().__init__(me, founding, disk, directory, world)
-        self.own, self.work = directory.with_name("own"), directory / "work"
+        self.own, self.work = directory.with_name("empty" if me == 1 else "own"), directory / "work"
         self.programs: list[Program] = []
         """All that run."""
         self.images: Images

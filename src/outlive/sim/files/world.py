@@ -30,6 +30,7 @@ class FilesWorld(World):
         own = self._directory / "own"
         own.mkdir()
         (own / "readme").write_text("mine")
+        (self._directory / "empty").mkdir()
 
     def __enter__(self) -> FilesWorld:
         """Begin: the kernel is asked no more to bring an image to the disk."""
@@ -54,4 +55,6 @@ class FilesWorld(World):
         self.judge.on_end({machine.me: machine.disk.image for machine in self._members()})
         lists = {machine.list_in_image() for machine in self._members() if isinstance(machine, FilesMachine)}
         require(len(lists) == 1, "images end equal", lists)
+        kept = all((machine.directory / "files/image/readme").exists() for machine in self._members())
+        require(kept, "the first files are kept")
         histories.judge(self._history, lists.pop())

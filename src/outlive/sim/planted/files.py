@@ -13,9 +13,10 @@ from typing import Any
 import msgspec
 
 from outlive.files.capture import Capture
-from outlive.files.changes import Change, Keyed, Write, pack, unpack
+from outlive.files.changes import Change, Keyed, Unread, Write, pack, unpack
 from outlive.files.entries import Update, entries_of
 from outlive.files.executor import Executor
+from outlive.files.first_image import FirstImage
 from outlive.files.gate import Client
 from outlive.files.image import Image
 from outlive.files.keyed_gate import Caller, KeyedGate
@@ -37,7 +38,6 @@ NOT_PLANTED = {
     "barrier-weak": 'the barrier is that of the ordering, where "read from own state" is planted',
     "same-reign": "every start waits for a barrier, and so for what an earlier life has sent",
     "start-repeats": "who has lost their disk never comes back under the same id",
-    "first-any": "all replicas of a simulated world begin with the same directory",
     "copy": "images are packed as a crash would leave them: tests/files/test_image.py",
 }
 """Rules of which no simulated world shows that they are broken, at least not within a few seeds, and why."""
@@ -65,7 +65,7 @@ REIGN = (
 
 def _with_news(executor: Executor, update: Update) -> Update:
     assert executor._capture is not None
-    news = [] if executor._capture.idle else executor._capture.look()
+    news = [] if executor._capture.idle else [*executor._capture.read(executor._capture.look())]
     return msgspec.structs.replace(update, changes=pack(unpack(update.changes) + news))
 
 
@@ -79,8 +79,8 @@ AGAIN = rewritten(
 
 # --- the gate --------------------------------------------------------------------------------------------------------
 
-_COUNT = "reign = await self._count(reign, changes)"
-EARLY = rewritten(Executor, "_serve", (_COUNT, f"gate.release(answers); answers = []; {_COUNT}"))
+_COUNT = "reign = await self._count("
+EARLY = rewritten(Executor, "_round", (_COUNT, f"gate.release(answers); answers = []; {_COUNT}"))
 
 
 def _is_chosen(executor: Executor, entry: Update) -> bool:
@@ -98,11 +98,11 @@ CHOSEN = rewritten(
     ("while self._mirror.reign != reign:", "while self._mirror.reign != reign and not _is_chosen(self, entry):"),
     _is_chosen=_is_chosen,
 )
-_LOOK = "changes = await self._look(self._capture, gate.notes)"
-NOTE_LATE = rewritten(Executor, "_serve", (_LOOK, f"{_LOOK}; answers += gate.note()"))
+_LOOK = "changes = await self._look(capture, gate, stop)"
+NOTE_LATE = rewritten(Executor, "_round", (_LOOK, f"{_LOOK}; answers += gate.note()"))
 
 
-def _look_without_the_newest(self: Capture) -> list[Change]:
+def _look_without_the_newest(self: Capture) -> list[Change | Unread]:
     changes = _look(self)
     return changes[:-1] if changes and isinstance(changes[-1], Write) else changes
 
@@ -110,7 +110,7 @@ def _look_without_the_newest(self: Capture) -> list[Change]:
 _look = Capture.look
 MISSED = Altered(Capture, {"look": _look_without_the_newest})
 _BARRIER = "await self.barrier()"
-BARRIER_OLD = rewritten(Executor, "_serve", (_BARRIER, "pass"))
+BARRIER_OLD = rewritten(Executor, "_round", (_BARRIER, "pass"))
 
 # --- who executes, and on which files --------------------------------------------------------------------------------
 
@@ -143,6 +143,7 @@ FIRST = rewritten(
     "_serve",
     ("reign = await self._count(reign, first)", "self._mirror.image.apply(0, first)"),
 )
+FIRST_ANY = Altered(FirstImage, {"may_lead": True, "_refuse_other": lambda self, first: None})
 
 # --- idempotency keys ------------------------------------------------------------------------------------------------
 
@@ -162,9 +163,9 @@ def _forget_at_death(self: Caller, error: Exception | None) -> None:
 _connection_lost = Caller.connection_lost
 BEGUN_CRASH = Altered(Caller, {"connection_lost": _forget_at_death})
 KEYS_EARLY = rewritten(Executor, "_look", ("changes, count = await", "changes, _ = await"))
-KEYS_LATE = rewritten(Executor, "_look", ("changes += notes[:count]", "count = len(notes); changes += notes[:count]"))
+KEYS_LATE = rewritten(Executor, "_look", ("changes += ", "count = len(gate.notes); changes += "))
 KEYS_BARRIER = rewritten(
-    Executor, "_serve", ("if changes:", "if not all(isinstance(change, Keyed) for change in changes):")
+    Executor, "_round", ("if changes:", "if not all(isinstance(change, Keyed) for change in changes):")
 )
 
 

@@ -214,6 +214,7 @@ PLANTED: Mapping[str, Planted] = {
     "files: start-early": _files(files.START_EARLY, _CHANGES),
     "files: service-image": _files(files.SERVICE_IMAGE, _DEATHS),
     "files: first": _files(files.FIRST, {}),
+    "files: first-any": _files(files.FIRST_ANY, {}, frozenset({"the first files are kept"})),
     "files: begun": _files(files.BEGUN, _DEATHS),
     "files: begun-crash": _files(files.BEGUN_CRASH, _DEATHS),
     "files: keys-early": _files(files.KEYS_EARLY, _CRASHES),

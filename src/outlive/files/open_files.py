@@ -1,0 +1,73 @@
+"""The files that a process can write to right now, by a descriptor or by a mapping. See proc(5)."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import stat
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+_FLAGS = re.compile(rb"^flags:\s*(\d+)", re.MULTILINE)
+_SHARED_AND_WRITABLE = re.compile(rb"w[-x]s \S+ \S+ \d+ +(/.*)")
+_GONE = (FileNotFoundError, ProcessLookupError)
+
+
+class Descriptor(NamedTuple):
+    """A regular file that is open for writing."""
+
+    number: int
+    name: str
+    """As the process sees it."""
+    inode: int
+    appends: bool
+
+
+def descriptors(pids: Iterable[int]) -> Iterator[Descriptor]:
+    """Yield what these processes have open for writing, as far as we are allowed to see it."""
+    for pid in pids:
+        with contextlib.suppress(PermissionError):
+            yield from _descriptors(pid)
+
+
+def only_append(pids: Iterable[int], inode: int) -> bool:
+    """Say whether the file is open for writing, and every descriptor has O_APPEND. In doubt, say no."""
+    found = (one.appends for pid in pids for one in _descriptors(pid) if one.inode == inode)
+    try:
+        return next(found, False) and all(found)
+    except PermissionError:
+        return False
+
+
+def mappings(pid: int) -> set[bytes]:
+    """Return the names of the files that a process can change by writing to its memory."""
+    try:
+        return set(_SHARED_AND_WRITABLE.findall(_read(pid, "maps")))
+    except (*_GONE, PermissionError):
+        return set()
+
+
+def mapped_pages(pid: int) -> int:
+    """Return the size of a process without its private data. It grows with a new mapping, and is quick to ask for."""
+    try:
+        size, *_, data, _ = _read(pid, "statm").split()
+    except (*_GONE, PermissionError):
+        return 0
+    return int(size) - int(data)
+
+
+def _descriptors(pid: int) -> Iterator[Descriptor]:
+    with contextlib.suppress(*_GONE):  # it has ended
+        for number in os.listdir(f"/proc/{pid}/fd"):
+            with contextlib.suppress(*_GONE):  # it was closed
+                found = os.stat(link := f"/proc/{pid}/fd/{number}")
+                if found.st_nlink and stat.S_ISREG(found.st_mode):
+                    flags = int(_FLAGS.findall(_read(pid, f"fdinfo/{number}"))[0], 8)
+                    if flags & os.O_ACCMODE != os.O_RDONLY:
+                        yield Descriptor(int(number), os.readlink(link), found.st_ino, bool(flags & os.O_APPEND))
+
+
+def _read(pid: int, name: str) -> bytes:
+    with open(f"/proc/{pid}/{name}", "rb", buffering=0) as file:
+        return file.read()

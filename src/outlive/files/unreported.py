@@ -1,0 +1,57 @@
+"""Writes that inotify does not report: those through a shared mapping (`mmap`), and those by Linux AIO.
+
+Two checks find them before an answer leaves. A file that is mapped for writing may change at any time, so every look
+compares it. AIO, and a mapping that is gone again, change the modification time, so that is polled for the files that
+are open.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable
+
+from outlive.files.changes import Path
+from outlive.files.contents import is_left_out
+from outlive.files.open_files import descriptors, mapped_pages, mappings
+
+Pids = Callable[[], Iterable[int]]
+"""Returns the processes of the service."""
+
+
+class Unreported:
+    """Finds such writes below `root`."""
+
+    def __init__(self, root: bytes, pids: Pids) -> None:
+        self._root = root
+        self._pids = pids
+        self.open: set[Path] = set()
+        """Files that may be open for writing. `find_open` corrects it now and then."""
+        self._plain: dict[int, int] = {}
+        """Processes that had none of our files mapped, and their `mapped_pages` at that time."""
+
+    def mapped(self) -> set[Path]:
+        """Return the files that are mapped for writing. That is slow, so unchanged processes are skipped."""
+        found: set[Path] = set()
+        before, self._plain = self._plain, {}
+        for pid in self._pids():
+            pages = mapped_pages(pid)
+            if pages != before.get(pid) and (ours := self._ours(mappings(pid))):
+                found |= ours
+            else:
+                self._plain[pid] = pages
+        return found
+
+    def find_open(self) -> None:
+        """Find out which files are open. This is too slow for every look; it may run beside one."""
+        before = self.open.copy()
+        found = self._ours({os.fsencode(one.name) for one in descriptors(self._pids())})
+        self.open |= found
+        self.open -= before - found
+        self._plain = {}  # a mapping may have replaced another of the same size
+
+    def _ours(self, names: Iterable[bytes]) -> set[Path]:
+        """Return which of our files these names may mean. The service can have another path for the directory."""
+        parts = (name.split(b"/") for name in names)
+        endings = {b"/".join(each[first:]) for each in parts for first in range(1, len(each))}
+        places = {path: os.path.join(self._root, path) for path in endings}
+        return {path for path, place in places.items() if os.path.isfile(place) and not is_left_out(place)}

@@ -1,0 +1,56 @@
+"""Writes that inotify does not report are found by the next look all the same."""
+
+from __future__ import annotations
+
+import mmap
+import os
+from pathlib import Path
+
+import lmdb
+from tests.files.pair import Make, Pair
+from tests.files.test_image import tree
+
+
+def old_note(root: Path) -> None:
+    (root / "note").write_text("one")
+    os.utime(root / "note", (0, 0))
+
+
+def assert_found(pair: Pair) -> None:
+    assert not pair.capture.idle
+    assert pair.look()
+    assert tree(pair.image.files) == tree(pair.root)
+
+
+def test_each_write_to_a_mapping_is_found_and_the_last_one_too(make: Make) -> None:
+    pair = make(old_note)
+    with (pair.root / "note").open("r+b") as file:
+        assert pair.capture.idle
+        with mmap.mmap(file.fileno(), 0) as memory:
+            for text in (b"two", b"six"):
+                memory[:] = text
+                assert_found(pair)
+            memory[:] = b"ten"
+        assert_found(pair)
+        assert pair.capture.idle
+
+
+def test_a_mapping_that_comes_and_goes_between_two_looks_is_found(make: Make) -> None:
+    pair = make(old_note)
+    with (pair.root / "note").open("r+b") as file:
+        pair.capture.unreported.find_open()
+        with mmap.mmap(file.fileno(), 0) as memory:
+            memory[:] = b"two"
+        assert_found(pair)
+    pair.look()
+    pair.capture.unreported.find_open()
+    assert not pair.capture.unreported.open
+
+
+def test_lmdb_may_write_through_its_mapping(make: Make) -> None:
+    pair = make()
+    with lmdb.open(str(pair.root / "database"), writemap=True, map_size=1 << 20) as database:
+        for key in (b"one", b"two", b"three"):
+            with database.begin(write=True) as transaction:
+                transaction.put(key, b"value")
+            assert_found(pair)
