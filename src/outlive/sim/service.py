@@ -162,7 +162,7 @@ class Program(Process):
         if world.clock.now < self._warm_at:
             world.faults.hit(Fault.WARM_UP)
             return 503, b"loading"
-        if request.method == b"GET":
+        if request.method != b"POST":  # a read, or the probe of an inquest
             return 200, b"%d %b" % (state.index, state.digest.hex().encode())
         state.index = request.place
         answer = self._write(int(request.body), Handler(request.target.partition(b"?")[2].decode()))

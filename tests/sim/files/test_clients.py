@@ -58,8 +58,8 @@ class Replica:
 
 
 def test_an_answer_is_remembered() -> None:
-    assert Replica(PLAIN).answer(200, b"3") == Operation(1, "list", Append(PLAIN), 3, 0, None)
-    assert Replica(1, write=False).answer(200, b"4 5") == Operation(1, "list", ReadEntries(), (4, 5), 0, None)
+    assert Replica(PLAIN).answer(200, b"3") == Operation(1, "list", Append(b"%d" % PLAIN), 3, 0, None)
+    assert Replica(1, write=False).answer(200, b"4 5") == Operation(1, "list", ReadEntries(), (b"4", b"5"), 0, None)
 
 
 def test_a_write_without_a_key_is_sent_once_and_then_unknown() -> None:
