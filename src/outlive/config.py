@@ -159,12 +159,12 @@ class FilesConfig(Struct, frozen=True, forbid_unknown_fields=True):
     """The directory that the user names. It is read once, for the first image, and never written."""
     work: str
     """The service's files while it is executed here."""
-    project: str
-    """The user's directory: in a command, paths into it lead into the replica's own place."""
-    shown: str
-    """Where the service runs, and finds `work`, if that is the whole project; else empty."""
     gate: Address
     """Where the other replicas bring its clients."""
+    project: str = "."
+    """The user's directory: in a command, paths into it lead into the replica's own place."""
+    shown: str = ""
+    """Where the service runs, and finds `work`, if that is the whole project; else empty."""
     protocol: Protocol = "http"
     """What clients speak. With http they keep their connection when another replica takes over."""
     own_is_shared: bool = False

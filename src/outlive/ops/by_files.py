@@ -54,7 +54,7 @@ class ByFiles:
         )
         self._copy = copy = FilesCopy(ordering, mesh, self._service, processes, options)
         copy.on_turn = turned
-        port, home, root = places.address[1], Path(files.work).parent, Path(files.project)
+        port, home, root = places.address[1], Path(files.work).parent, Path(files.project).absolute()
         place = files.shown or str(home / "place")
         self._hatch = Hatch(data_dir, copy.errands, lambda words: own_words(words, port, home, root, place))
         self._front, self._gate = FilesFront(copy.client_door), FilesFront(copy.peer_door)
