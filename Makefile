@@ -70,6 +70,7 @@ fix: $(INSTALLED) ## format, and correct what ruff can
 sim: $(INSTALLED) ## simulate SEEDS clusters of each core under faults (150), and see that planted bugs are caught
 	$(BIN)/outlive sim --core paxos --seeds $(SEEDS)
 	$(BIN)/outlive sim --core raft --seeds $(SEEDS)
+	$(BIN)/outlive sim --files --seeds $(SEEDS)
 	$(BIN)/python -m pytest -m slow --numprocesses 2 tests/sim
 
 recovery: $(INSTALLED) ## measure checkpoints, catch-up, fail-over and growth (20 minutes; RECOVERY=... names some)

@@ -45,6 +45,7 @@ TESTED_ELSEWHERE = {
     "ops/stand_in.py": "the process that `ops/drill.py` starts: tests/ops/test_drill.py starts it too",
     "replica/wiring.py": "every replica that runs is connected by it, those of tests/e2e and of the simulator",
     "sim/child.py": "the service's process in every world: tests/sim/test_world.py",
+    "sim/files/gates.py": "a judge, which has to catch planted bugs: tests/sim/planted/test_table.py",
     "sim/files/processes.py": "what is left of the service on a machine: tests/sim/files/test_world.py",
     "sim/files/sidecar.py": "the composition of one simulated replica: every test of such a world runs some",
     "sim/judged.py": "shows the judge what passes in every world: tests/sim/test_invariants.py",

@@ -10,6 +10,7 @@ import pytest
 
 from outlive.files.changes import File, Keyed, Rights
 from outlive.files.image import Image
+from outlive.files.reigns import Reign
 from outlive.sim.files.images import KEYS_EVERY, Images, JudgedImage
 from outlive.sim.violation import Violation
 from outlive.types import ReplicaId
@@ -18,7 +19,7 @@ FILE = File(b"file", Rights(0o600, 0, 0))
 
 
 def mirror(home: Path) -> Any:
-    return SimpleNamespace(image=Image(home, 0), index=0, on_progress=lambda: None)
+    return SimpleNamespace(reign=Reign(), image=Image(home, 0), index=0, on_progress=lambda: None)
 
 
 def advance(mirror: Any, to: int, *changes: Any) -> None:

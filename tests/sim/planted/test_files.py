@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.files.model import BREAKS
+from tests.files.model import BREAKS, HARMLESS
 
 from outlive.files.executor import Executor
 from outlive.sim.planted import files
@@ -11,10 +11,9 @@ from outlive.sim.planted.parts import Altered
 from outlive.sim.planted.table import PLANTED
 
 
-def test_each_rule_of_the_model_is_broken_or_it_is_said_why_not() -> None:
+def test_each_rule_of_the_model_is_broken() -> None:
     planted = {name.removeprefix("files: ") for name in PLANTED if name.startswith("files: ")}
-    assert planted | files.NOT_PLANTED.keys() == BREAKS.keys()
-    assert not planted & files.NOT_PLANTED.keys()
+    assert planted == BREAKS.keys() - HARMLESS
 
 
 def test_every_bug_is_in_the_table() -> None:

@@ -20,6 +20,10 @@ class Images:
     def __init__(self, last_index: Callable[[], Index]) -> None:
         self.last_index = last_index
         self.seen: dict[Index, tuple[ReplicaId, bytes]] = {}
+        self.newest_reign: Index = 0
+        """That any replica has applied."""
+        self.executors: dict[Index, Mirror] = {}
+        """Who has executed the service in each reign."""
 
 
 class JudgedImage:
@@ -38,6 +42,7 @@ class JudgedImage:
 
     def _on_progress(self) -> None:
         mirror, images = self._mirror, self._images
+        images.newest_reign = max(images.newest_reign, mirror.reign.began)
         if mirror.image is not self._image:  # a peer's has taken its place
             self._open()
         if mirror.index >= self._whole_from:

@@ -56,7 +56,9 @@ class Notebook(Program):
         self._save_later()
 
     def _turn_lock(self) -> None:
-        if self._lock.exists():
-            self._lock.unlink()
-        else:
+        if not self._lock.exists():
             self._lock.touch()
+        elif not self._lock.read_bytes():
+            self._lock.write_bytes(b"mine")
+        else:
+            self._lock.unlink()

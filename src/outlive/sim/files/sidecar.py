@@ -12,6 +12,7 @@ from outlive.files.copy import FilesCopy, FilesOptions
 from outlive.files.executor import Places
 from outlive.sim.child import Child
 from outlive.sim.disk import Disk
+from outlive.sim.files.gates import JudgedGate
 from outlive.sim.files.images import Images, JudgedImage
 from outlive.sim.files.notebook import Notebook
 from outlive.sim.files.platter import Platter, die
@@ -22,7 +23,8 @@ from outlive.sim.machine import Machine, Surroundings
 from outlive.sim.network import Link
 from outlive.sim.service import Program, State
 from outlive.sim.sidecar import CLUSTER, Sidecar
-from outlive.types import Membership, ReplicaId, Slot
+from outlive.sim.swarm import Fault
+from outlive.types import Batch, Membership, ReplicaId, Slot
 
 LATE_UNITS_MAX = 100
 """What a thread has found in the service's files may be 5 ms old when it is used."""
@@ -48,6 +50,19 @@ class FilesSidecar(Sidecar):
         processes = Processes(machine.programs)
         self.files = FilesCopy(self.ordering, self.mesh, self.child, processes, options, self._rng)
         JudgedImage(me, self.files.mirror, machine.images)
+        self.ordering.propose = self._propose  # type: ignore[method-assign]
+        self.files.executor.on_open = self._judge_gate
+
+    def _judge_gate(self) -> None:
+        if (gate := self.files.executor.gate) is not None:
+            JudgedGate(gate, self.files.mirror, self._machine.work, self._machine.images)
+
+    def _propose(self, batch: Batch, *, while_low: bool = False) -> bool:
+        """Sometimes have it ordered again later. An ordering may do that, but ours seldom does to its own leader."""
+        propose = partial(type(self.ordering).propose, self.ordering, batch, while_low=while_low)
+        if self._machine.world.faults.strikes(Fault.DUPLICATE):
+            self.loop.call_later(self._rng.random(), propose)
+        return propose()
 
     def _duties(self) -> list[Coroutine[Any, Any, None]]:
         return [self.files.run()]
@@ -118,7 +133,7 @@ class FilesMachine(Machine):
 
     def __init__(self, me: ReplicaId, founding: Membership, disk: Disk, directory: Path, world: Surroundings) -> None:
         super().__init__(me, founding, disk, directory, world)
-        self.own, self.work = directory.with_name("empty" if me == 1 else "own"), directory / "work"
+        self.own, self.work = Path("empty" if me == 1 else "own"), directory / "work"
         self.programs: list[Program] = []
         """All that run."""
         self.images: Images

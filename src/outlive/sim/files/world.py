@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator
 
 from outlive.files.image import Image
@@ -35,6 +36,7 @@ class FilesWorld(World):
     def __enter__(self) -> FilesWorld:
         """Begin: the kernel is asked no more to bring an image to the disk."""
         super().__enter__()
+        self._lasting.enter_context(contextlib.chdir(self._directory))  # its random name must not get into the log
         self._lasting.enter_context(altered(Image, {"settle": lambda image: self._platter.settle(image)}))
         return self
 

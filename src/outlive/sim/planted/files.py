@@ -5,19 +5,23 @@ Most rules are a line within a method, so that line is rewritten.
 
 from __future__ import annotations
 
+import asyncio
 import inspect
+import shutil
 import textwrap
 from collections.abc import Callable
 from typing import Any
 
 import msgspec
 
+from outlive import limits
 from outlive.files.capture import Capture
 from outlive.files.changes import Change, Keyed, Unread, Write, pack, unpack
+from outlive.files.copy import FilesCopy
 from outlive.files.entries import Update, entries_of
 from outlive.files.executor import Executor
 from outlive.files.first_image import FirstImage
-from outlive.files.gate import Client
+from outlive.files.gate import Client, Gate
 from outlive.files.image import Image
 from outlive.files.keyed_gate import Caller, KeyedGate
 from outlive.files.mirror import Mirror
@@ -27,20 +31,6 @@ from outlive.replica.desk import KEY_IN_FLIGHT
 from outlive.sim import world
 from outlive.sim.planted.parts import Altered
 from outlive.types import Outcome
-
-NOT_PLANTED = {
-    "after": "breaks no promise",
-    "parent": "one update is under way at a time, so an older one hardly ever comes behind it",
-    "parent-hash": "the same",
-    "barrier-updates": "the same: no barrier is asked for before the last update has counted",
-    "barrier-wait": "seldom shows, since the reign is looked at as well",
-    "barrier-reign": "seldom shows, since whoever is replaced is ended at once",
-    "barrier-weak": 'the barrier is that of the ordering, where "read from own state" is planted',
-    "same-reign": "every start waits for a barrier, and so for what an earlier life has sent",
-    "start-repeats": "who has lost their disk never comes back under the same id",
-    "copy": "images are packed as a crash would leave them: tests/files/test_image.py",
-}
-"""Rules of which no simulated world shows that they are broken, at least not within a few seeds, and why."""
 
 
 def rewritten(owner: type[Any], method: str, *lines: tuple[str, str], **names: Any) -> Altered:
@@ -61,6 +51,10 @@ REIGN = (
     rewritten(Reign, "after", ("if entry.name.began != self.began:", "if False:")),
     Altered(world, {"HEALED_TICKS_MAX": 400}),  # whoever executes is stuck: to wait for a minute shows nothing more
 )
+_PARENT = "entry.parent == self.last"
+PARENT = rewritten(Reign, "after", (_PARENT, "True"))
+PARENT_HASH = rewritten(Reign, "after", (_PARENT, "entry.parent.number % 2 == self.last.number % 2"))
+"""Names come again, as hashes do when the files return to an earlier state."""
 
 
 def _with_news(executor: Executor, update: Update) -> Update:
@@ -69,11 +63,13 @@ def _with_news(executor: Executor, update: Update) -> Update:
     return msgspec.structs.replace(update, changes=pack(unpack(update.changes) + news))
 
 
-_MORE = "await self._more(limits.REPROPOSE_SECONDS if taken else limits.TICK_SECONDS)"
+_WAIT = "await self._wait_for(reign, limits.REPROPOSE_SECONDS if taken else limits.TICK_SECONDS)"
+_MORE = "await self._more(limits.TICK_SECONDS)"
+"""Proposes again much sooner, which does no harm by itself."""
 AGAIN = rewritten(
     Executor,
     "_count",
-    (_MORE, f"{_MORE}; entry = _with_news(self, entry) if self._capture else entry"),
+    (_WAIT, f"{_MORE}; entry = _with_news(self, entry) if self._capture else entry"),
     _with_news=_with_news,
 )
 
@@ -96,6 +92,7 @@ CHOSEN = rewritten(
     Executor,
     "_count",
     ("while self._mirror.reign != reign:", "while self._mirror.reign != reign and not _is_chosen(self, entry):"),
+    (_WAIT, _MORE),
     _is_chosen=_is_chosen,
 )
 _LOOK = "changes = await self._look(capture, gate, stop)"
@@ -111,9 +108,35 @@ _look = Capture.look
 MISSED = Altered(Capture, {"look": _look_without_the_newest})
 _BARRIER = "await self.barrier()"
 BARRIER_OLD = rewritten(Executor, "_round", (_BARRIER, "pass"))
+BARRIER_WEAK = rewritten(
+    Executor, "barrier", ("self._ordering.read_barrier(points.put_nowait)", "points.put_nowait(self._mirror.point)")
+)
+BARRIER_WAIT = rewritten(
+    Executor, "barrier", ("while self._mirror.point", "while not self.gate and self._mirror.point")
+)
+BARRIER_REIGN = (  # the reign is looked at in three places, and each alone is nearly always in time
+    rewritten(Executor, "_round", ("return None  # the image", "pass  #"), ("return None  # somebody", "pass  #")),
+    rewritten(Executor, "_execute", ("if serving.done():", "await asyncio.sleep(1)\n        if serving.done():")),
+)
+
+
+async def _read_ahead(executor: Executor, gate: Gate, capture: Capture) -> None:
+    """Have another round, for reads only, before the update of this one has counted."""
+    await asyncio.sleep(limits.TICK_SECONDS)
+    if capture.idle:
+        answers = gate.note()
+        await executor.barrier()
+        gate.release(answers)
+
+
+BARRIER_UPDATES = rewritten(
+    Executor, "_round", (_COUNT, f"await _read_ahead(self, gate, capture); {_COUNT}"), _read_ahead=_read_ahead
+)
 
 # --- who executes, and on which files --------------------------------------------------------------------------------
 
+SAME_REIGN = Altered(Executor, {"reigns": property(lambda self: self._mirror.reign.replica == self._me.replica)})
+START_REPEATS = rewritten(FilesCopy, "__init__", ("rng.randbytes(16)", "bytes(16)"))
 KILL = rewritten(Executor, "_end_service", ("await self.service.end()", "self.service.program = None"))
 ORPHAN = rewritten(Executor, "run", ("await asyncio.to_thread(self._processes.kill)", "pass"))
 RESET = rewritten(
@@ -135,8 +158,17 @@ START_EARLY = (
     rewritten(Executor, "run", (_PROPOSE, f"_copy_early(self, reign); {_PROPOSE}"), _copy_early=_copy_early),
     rewritten(Executor, "_begin_anew", ("await", "if self._capture is None: await")),
 )
+
+
+def _back_to_image(executor: Executor) -> None:
+    shutil.copytree(executor._mirror.image.files, executor._places.work, dirs_exist_ok=True)
+
+
 SERVICE_IMAGE = rewritten(
-    Executor, "_keep_alive", ("await self._start_service()", "await self._start_service(self._begin_anew)")
+    Executor,
+    "_keep_alive",
+    ("await self._start_service()", "_back_to_image(self); await self._start_service()"),
+    _back_to_image=_back_to_image,
 )
 FIRST = rewritten(
     Executor,
@@ -181,5 +213,7 @@ REPEAT = Altered(KeyedGate, {"known": _known_at_once})
 # --- the image on disk -----------------------------------------------------------------------------------------------
 
 IMAGE_ALONE = rewritten(Image, "contents", ("yield from self.keys.notes()", ""))
+COPY = rewritten(Image, "__init__", ("self._put_back(stored)", "self.forget(1 << 62)"))
+"""An image is taken as a crash has left it."""
 TRIM = rewritten(Mirror, "_store", ("self.image.settle()", ""))
 COMPARE = rewritten(Comparison, "_is_whole", ("if image is self._mirror.image:", "return True\n    if False:"))

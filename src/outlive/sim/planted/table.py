@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from outlive.consensus.paxos.node import PaxosCore
 from outlive.consensus.raft.node import RaftCore
 from outlive.sim.altered import altered
+from outlive.sim.files import gates
 from outlive.sim.files.world import FilesWorld
 from outlive.sim.kits import PAXOS, RAFT
 from outlive.sim.machine import Kit, Machine
@@ -98,6 +99,7 @@ _PROMISES = frozenset(
     {
         *("no answered write is lost", "no write is done twice", "nobody reads the past", "images are equal"),
         *("reads show states of the history", "what clients saw is linearizable"),
+        *(gates.ONE_LIFE, gates.NEWEST_REIGN, gates.COUNTED),
     }
 )
 _DEATHS = {Fault.CRASH: 1 / 60, Fault.SERVICE_KILLED: 1 / 40, Fault.SLOW_CALL: 0.1}
@@ -105,6 +107,9 @@ _CHANGES = {Fault.HAND_OVER: 1 / 10, Fault.SLOW_DISK: 0.1, Fault.SLOW_CALL: 0.05
 _ZOMBIES = {Fault.PARTITION: 1 / 40, Fault.LOSS: 0.3}
 _CRASHES = {Fault.CRASH: 1 / 25, Fault.SLOW_CALL: 0.1}
 _REBOOTS = {Fault.POWER_CUT: 1 / 80, Fault.CRASH: 1 / 40}
+_REPEATS = {Fault.DUPLICATE: 0.1}
+_BROKEN_IMAGE = frozenset({"no exceptions"})
+"""A replica ends, because it can't apply a change or finds that its files differ."""
 _STUCK = frozenset({"the healed make progress"})
 
 PLANTED: Mapping[str, Planted] = {
@@ -200,14 +205,22 @@ PLANTED: Mapping[str, Planted] = {
     "nobody stands": _paxos(cores.NeverLeads, "the healed make progress"),
     "nobody catches up": _paxos(cores.NeverCatchesUp, "the healed make progress"),
     "exception": _paxos(cores.Raises, "no exceptions"),
-    # In replication by files: rules of its model, by the names that they have there. See also files.NOT_PLANTED.
+    # In replication by files: rules of its model, by the names that they have there.
     "files: reign": _files(files.REIGN, _CHANGES, _PROMISES | _STUCK),
+    "files: parent": _files(files.PARENT, _REPEATS, _PROMISES | _BROKEN_IMAGE),
+    "files: parent-hash": _files(files.PARENT_HASH, _REPEATS, _PROMISES | _BROKEN_IMAGE),
     "files: again": _files(files.AGAIN, _CHANGES),
     "files: early": _files(files.EARLY, _DEATHS),
     "files: chosen": _files(files.CHOSEN, _CHANGES),
     "files: note-late": _files(files.NOTE_LATE, _DEATHS),
     "files: missed": _files(files.MISSED, _DEATHS),
     "files: barrier-old": _files(files.BARRIER_OLD, _ZOMBIES)._replace(alone=True),
+    "files: barrier-weak": _files(files.BARRIER_WEAK, _ZOMBIES)._replace(alone=True),
+    "files: barrier-wait": _files(files.BARRIER_WAIT, _ZOMBIES)._replace(alone=True),
+    "files: barrier-reign": _files(files.BARRIER_REIGN, _CHANGES)._replace(alone=True),
+    "files: barrier-updates": _files(files.BARRIER_UPDATES, _CRASHES | _CHANGES)._replace(alone=True),
+    "files: same-reign": _files(files.SAME_REIGN, _REBOOTS),
+    "files: start-repeats": _files(files.START_REPEATS, _REBOOTS),
     "files: kill": _files(files.KILL, _CHANGES),
     "files: orphan": _files(files.ORPHAN, _DEATHS),
     "files: reset": _files(files.RESET, _CHANGES),
@@ -222,8 +235,9 @@ PLANTED: Mapping[str, Planted] = {
     "files: keys-barrier": _files(files.KEYS_BARRIER, _CRASHES | {Fault.SLOW_CALL: 0.5})._replace(alone=True),
     "files: repeat": _files(files.REPEAT, _DEATHS),
     "files: image-alone": _files(files.IMAGE_ALONE, {Fault.ADDED: 1 / 30}),
+    "files: copy": _files(files.COPY, _REBOOTS, _PROMISES | _BROKEN_IMAGE),
     "files: trim": _files(files.TRIM, _REBOOTS),
-    "files: compare": _files(files.COMPARE, _REBOOTS, frozenset({"no exceptions"})),
+    "files: compare": _files(files.COMPARE, _REBOOTS, _BROKEN_IMAGE),
 }
 
 ELSEWHERE = (
