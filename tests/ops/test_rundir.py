@@ -190,3 +190,13 @@ def test_a_place_that_cannot_be_written_is_a_disk_error(tmp_path: Path) -> None:
     with pytest.raises(StorageBroken) as refused:
         RunDirectory(tmp_path / "file" / "d").claim()
     assert refused.value.exit_code == 4
+
+
+@pytest.mark.parametrize(
+    ("before", "now", "hint"), [("data", "", "add --files data"), ("", "data", "leave out --files")]
+)
+def test_a_run_keeps_to_its_way_to_replicate(before: str, now: str, hint: str, tmp_path: Path) -> None:
+    directory = RunDirectory(tmp_path)
+    directory.admit(directory.keep_to_files(directory.cluster(3, "sync", "paxos"), before), Version(["app"], {}))
+    with pytest.raises(Misuse, match=hint):
+        directory.keep_to_files(directory.cluster(3, "sync", "paxos"), now)

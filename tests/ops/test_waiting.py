@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator, Callable
 
 import pytest
@@ -81,3 +82,12 @@ async def test_nobody_waits_for_ever(run: Run, answer: bytes, monkeypatch: pytes
     await asyncio.wait([later], timeout=0.1)
     assert not later.done(), "it waits again"
     later.cancel()
+
+
+async def test_the_next_run_can_have_the_port_at_once(run: Run) -> None:
+    port = run.queue.getsockname()[1]
+    with socket.create_connection((ports.HOST, port)):
+        run.queue.accept()[0].close()  # whoever closes first lingers
+    run.waiting.close()
+    assert ports._is_free(port)
+    ports.reserve(port).close()

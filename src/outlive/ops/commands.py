@@ -77,9 +77,9 @@ Loop = Annotated[Literal["auto", "asyncio", "uvloop"] | None, setting("loop", "E
 
 app = typer.Typer(
     name="outlive",
-    help="""Make a stateful HTTP service survive: run several copies that execute the same requests in the same order.
+    help="""Keep a stateful service alive when its machine dies, by replicating its files or its requests.
 
-    Example:  outlive run --replicas 3 -- python app.py""",
+    Example:  outlive run --files data -- python app.py""",
     no_args_is_help=True,
     pretty_exceptions_enable=False,
     context_settings={"help_option_names": ["-h", "--help"]},

@@ -146,9 +146,13 @@ class RunDirectory:
                 raise Misuse(what, f"add {way}, as before; --fresh drops the state")
 
     def keep_to_files(self, cluster: ClusterInfo, files: str) -> ClusterInfo:
-        """The cluster, whose replicas have the files of this directory. Raises Misuse if they have those of another."""
+        """The cluster, which replicates this directory, or requests if none. Raises Misuse if it did otherwise."""
+        if files and cluster.versions and not cluster.files:
+            what = f"the log here holds requests, not files - {self.path}"
+            raise Misuse(what, "leave out --files as before, or give another --data-dir; --fresh drops the log")
         if cluster.files not in ("", files):
-            what = f"the replicas have the files of {cluster.files}, not of {files} - {self.path}"
+            wanted = f"of {files}" if files else "a log of requests"
+            what = f"the replicas have the files of {cluster.files}, not {wanted} - {self.path}"
             raise Misuse(what, f"add --files {cluster.files}, as before; --fresh drops what they have")
         return msgspec.structs.replace(cluster, files=files)
 

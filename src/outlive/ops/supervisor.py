@@ -67,8 +67,8 @@ class Supervisor:
         if not run.files:
             directory.refuse_other_driver(cluster, "directory" if run.state == "directory" else run.snapshot.driver)
         self._own = claim_files(run, directory)
-        if files := files_directory(run):
-            cluster = directory.keep_to_files(cluster, os.path.relpath(files))
+        files = files_directory(run)
+        cluster = directory.keep_to_files(cluster, os.path.relpath(files) if files else "")
         plan = ports.plan(run, cluster.members)  # before the project is copied, which may take its time
         linked = OWN if files == Path.cwd() and may_show_home() else None
         self._project = Project(Path.cwd(), large=run.copy, files=files, linked=linked)

@@ -33,6 +33,8 @@ class Waiting:
     def __init__(self, address: str, queue: socket.socket, *, http: bool) -> None:
         self._address = address
         self._queue = queue
+        # Connections inherit this. Without it those that have ended keep the next run from the port for a minute.
+        queue.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         self._front = HttpServer(Refusal()) if http else FilesFront(lambda: Door(_nobody, patience=0))
         self._refuses = False
         self._loop = asyncio.get_running_loop()
