@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from inotify_simple import INotify
 from structlog.testing import capture_logs
-from tests.files.pair import Make, Pair
+from tests.files.pair import Make
 from tests.files.test_image import tree
 from tests.files.test_watch import no_more
 
@@ -107,6 +107,7 @@ DEEDS = [
     lambda root: (root / os.fsdecode(b"no \xff text")).touch(),
     lambda root: (root / "folder").rename(root / "moved"),
     lambda root: (root / "great-wal").write_text("no log"),
+    lambda root: (root / "note-shm").write_text("of no database"),
     lambda root: (root / "great-shm").write_text("no index"),
     lambda root: (root / "named-shm" / "inner").mkdir(parents=True),
 ]
@@ -220,7 +221,7 @@ def test_a_renamed_file_is_not_told_again(make: Make) -> None:
 
 
 def test_what_means_nothing_after_a_crash_is_left_out(make: Make) -> None:
-    pair = make(lambda root: (root / "notes.db").touch())
+    pair = make(lambda root: (root / "notes.db").write_bytes(b"SQLite format 3\0\x10\0\2\2"))
     (pair.root / "notes.db-shm").touch()
     (pair.root / "postmaster.pid").touch()
     with socket.socket(socket.AF_UNIX) as listener:
@@ -275,38 +276,6 @@ def test_files_in_a_directory_that_is_not_watched_are_compared(make: Make, monke
     assert tree(pair.image.files) == tree(pair.root)
 
 
-def bytes_read(pair: Pair) -> int:
-    """Return how much a look reads, by the kernel's count."""
-    counts = Path("/proc/thread-self/io")
-    before = int(counts.read_text().split()[1])
-    pair.look()
-    return int(counts.read_text().split()[1]) - before
-
-
-def test_of_a_file_that_is_open_for_appending_only_the_end_is_read(make: Make) -> None:
-    pair = make(lambda root: (root / "log").write_bytes(os.urandom(10_000_000)))
-    with (pair.root / "log").open("ab", buffering=0) as file:
-        file.write(b"more")
-        assert bytes_read(pair) < 2_000_000
-    assert tree(pair.image.files) == tree(pair.root)
-
-
-@pytest.mark.parametrize("other", ["stays open", "is closed", "cuts"])
-def test_an_appended_file_is_read_whole_if_it_may_have_changed_elsewhere(other: str, make: Make) -> None:
-    pair = make(fill)
-    large = pair.root / "folder" / "large"
-    with contextlib.ExitStack() as stack, large.open("ab", buffering=0) as file:
-        if other == "cuts":
-            file.truncate(0)
-        else:
-            stack.enter_context(large.open("r+b", buffering=0)).write(b"at the start")
-        if other == "is closed":
-            stack.close()
-        file.write(os.urandom(400_000))
-        pair.look()
-        assert tree(pair.image.files) == tree(pair.root)
-
-
 def test_a_look_holds_only_so_much_in_memory(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "UNSHIPPED_BYTES_MAX", 200_000)
     pair = make()
@@ -326,3 +295,38 @@ def test_large_files_are_named_at_the_start_or_once_they_are_large(make: Make, m
             os.truncate(pair.root / "note", size)
             pair.look()
     assert [line["file"] for line in logs] == ["folder/large", "note"]
+
+
+def test_a_path_that_no_replica_could_take_away_again_is_named_and_left_out(make: Make) -> None:
+    pair = make()
+    file = Path(f"{pair.root}/{('d' * 200 + '/') * 21}"[:4090] + "f")
+    file.parent.mkdir(parents=True)
+    with capture_logs() as logs:
+        for deed in (file.touch, file.unlink):
+            deed()
+            pair.look()
+    assert "too long" in logs[0]["event"]
+
+
+@pytest.mark.parametrize("take_away", [shutil.rmtree, lambda root: root.rename(root.with_name("old"))])
+def test_the_service_may_replace_its_whole_directory(take_away: Callable[[Path], object], make: Make) -> None:
+    pair = make(fill)
+    take_away(pair.root)
+    assert not pair.look()
+    pair.root.mkdir()
+    for text in ("new", "newer"):
+        (pair.root / "note").write_text(text)
+        assert not pair.capture.idle
+        pair.look()
+        assert tree(pair.image.files) == tree(pair.root)
+
+
+def test_a_file_that_was_opened_without_a_name_is_followed_once_it_has_one(make: Make) -> None:
+    pair = make()
+    with open(os.open(pair.root, os.O_TMPFILE | os.O_WRONLY), "wb", buffering=0) as file:
+        os.link(f"/proc/self/fd/{file.fileno()}", pair.root / "named", src_dir_fd=file.fileno())
+        pair.look()
+        pair.capture.unreported.find_open()
+        file.write(b"later")
+        pair.look()
+        assert tree(pair.image.files) == tree(pair.root)

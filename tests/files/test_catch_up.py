@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from structlog.testing import capture_logs
 from tests.files.test_image import tree
-from tests.files.trio import Trio
+from tests.files.trio import ONE, THREE, TWO, Trio
 from tests.ordering.cluster import until
 
 from outlive import limits
@@ -33,3 +34,22 @@ async def test_one_that_missed_more_than_the_log_holds_gets_the_image(
     assert notes == [first, first]
     await trio.stop(trio.executing())
     assert await trio.ask("GET") == told
+
+
+async def test_the_log_is_still_cut_if_the_image_is_too_large(trio: Trio, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "LOG_KEPT_BYTES", 2000)
+    monkeypatch.setattr(limits, "IMAGE_STORE_SECONDS", 0.1)
+    monkeypatch.setattr(limits, "SNAPSHOT_BYTES_MAX", 9)
+    await trio.start(ONE, TWO)
+    orderings = [life.host.ordering for life in trio.lives.values()]
+
+    async def write_until_cut() -> None:
+        end = orderings[0].status().last_index
+        while any(ordering.base.index <= end for ordering in orderings):
+            await trio.ask("POST", "more")
+
+    await write_until_cut()
+    with capture_logs() as logs:
+        await trio.start(THREE)
+        await until(lambda: any("can't be given the files" in line["event"] for line in logs))
+    await write_until_cut()

@@ -76,7 +76,8 @@ def test_either_side_may_say_which_answer_is_the_last(request_bytes: bytes, answ
     [
         (GET + HEAD, GET + HEAD),
         (GET + POST, None),
-        (GET + GET[:-1], None),
+        (GET + GET[:-1], GET),
+        (GET + GET.replace(b"Host: a", b"Content-Length: 1"), None),
         (GET.replace(b"Host: a", b"X-HTTP-Method-Override: delete"), None),
         (GET.replace(b"Host: a", b"A: " + b"a" * limits.HEAD_BYTES_MAX), None),
     ],
@@ -96,3 +97,12 @@ def test_each_answer_says_how_far_the_log_was() -> None:
         if answers[at - 1 : at + 1] == b"\r\n" and answers[at - 3 : at] == b"\r\n\r":
             continue  # half of the blank line had left
         assert passed == expected
+
+
+def test_no_part_of_a_head_is_sent_on_before_it_is_known_to_have_no_key() -> None:
+    for field, before in ((b"Idempotency-Key", b"\0"), (b"Other", b"")):
+        request = b'POST /pay HTTP/1.1\r\n%b: "a"\r\n\r\n' % field
+        for cut in range(1, len(request)):
+            exchanges = Exchanges(lambda: None)
+            assert exchanges.ask(request[:cut]) == b""
+            assert exchanges.ask(request[cut:]) == before + request

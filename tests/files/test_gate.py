@@ -175,3 +175,13 @@ async def test_what_comes_for_a_service_that_has_gone_is_dropped(service: Servic
 def abort(writer: asyncio.StreamWriter) -> None:
     """End a connection by a reset."""
     reset(cast("asyncio.Transport", writer.transport))
+
+
+async def test_nobody_waits_for_the_welcome_of_a_replica_that_was_replaced(service: Service) -> None:
+    passage = Passage(service.address, Guest)
+    taking = asyncio.create_task(passage.take(asyncio.Transport()))
+    await until(lambda: service.writers)
+    passage.close()
+    async with asyncio.timeout(limits.SERVICE_CONNECT_SECONDS_MAX / 2):
+        assert await taking is None
+    await until(service.writers[0].is_closing)

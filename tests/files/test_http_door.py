@@ -221,7 +221,7 @@ async def test_an_early_answer_is_the_only_one(http_house: House, client: Client
 
 async def test_a_head_that_is_refused_is_refused_once(http_house: House, client: Client) -> None:
     script = await served_by(http_house, ANSWER, ANSWER)
-    assert await ask(client, GET[:-2]) == ANSWER
+    assert await ask(client, GET[:-2].lower()) == ANSWER, "only what looks like a head is held back"
     script.transports[0].close()
     assert await client[0].read() == b""
 

@@ -23,7 +23,7 @@ def test_only_shared_and_writable_mappings_count(tmp_path: Path) -> None:
     (path := tmp_path / "two words").write_text("x")
     for access in (mmap.ACCESS_READ, mmap.ACCESS_COPY, mmap.ACCESS_WRITE):
         with path.open("r+b") as file, mmap.mmap(file.fileno(), 0, access=access):
-            assert (bytes(path) in mappings(os.getpid())) == (access == mmap.ACCESS_WRITE)
+            assert ((bytes(path), True) in mappings(os.getpid())) == (access == mmap.ACCESS_WRITE)
 
 
 def test_a_process_that_has_ended_has_nothing() -> None:

@@ -205,3 +205,13 @@ def test_a_large_transaction_fits_memory_and_the_entries_of_the_log(
             assert pair.capture.left_unread == (size > memory)
             assert max(map(len, pieces(changes))) < limits.COMMAND_BYTES_MAX
         assert dump(pair.image.files, tmp_path / "one") == dump(pair.root, tmp_path / "other")
+
+
+def test_a_database_may_be_overwritten_while_a_crash_has_left_its_log(make: Make, tmp_path: Path) -> None:
+    with contextlib.closing(sqlite3.connect(tmp_path / "notes.db", isolation_level=None)) as database:
+        database.execute("PRAGMA journal_mode=WAL")
+        database.execute("CREATE TABLE notes (text)")
+        pair = make(lambda root: [shutil.copy(file, root) for file in tmp_path.glob("notes.db*")])
+    shutil.copy(tmp_path / "notes.db", pair.root)
+    pair.look()
+    assert (pair.image.files / "notes.db").read_bytes() == (tmp_path / "notes.db").read_bytes()

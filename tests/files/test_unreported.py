@@ -54,3 +54,13 @@ def test_lmdb_may_write_through_its_mapping(make: Make) -> None:
             with database.begin(write=True) as transaction:
                 transaction.put(key, b"value")
             assert_found(pair)
+
+
+def test_a_writable_mapping_may_replace_a_read_only_one(make: Make) -> None:
+    pair = make(old_note)
+    with (pair.root / "note").open("r+b") as file:
+        with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ):
+            assert pair.capture.idle
+        with mmap.mmap(file.fileno(), 0) as memory:
+            memory[:] = b"two"
+            assert_found(pair)

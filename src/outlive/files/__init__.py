@@ -4,8 +4,8 @@
 - `own` has the user's files brought in, or refused. `first_image` decides whose, if replicas have different ones.
 - `mirror` keeps the `image` of the files like the log, at every replica, and `sums` tell whether it is the same there.
 - `executor` has the service executed at one of them. `capture` looks at what it has written: `watch` names the files,
-  `compare` reads any of them, `sqlite` knows one kind better. From its `open_files`, `unreported` finds the writes that
-  `watch` can't see, and `strays` those outside the directory.
+  `compare` reads any of them, `sqlite` and `appends` know two kinds better. From its `open_files`, `unreported` finds
+  the writes that `watch` can't see, and `strays` those outside the directory.
 - Clients come in by a `door`, and what they are answered waits at the `gate`. A `keyed_gate` has a request
   with a key executed once, and `keys` holds what came of it. What operators want are `errands`, by which files go
   `outside` and come in. `copy` puts one replica together.

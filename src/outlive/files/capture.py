@@ -9,7 +9,7 @@ through now and then, beside the service, and what `seems_different` is compared
 Files are compared with the image, block by block. That is always right, and takes as long as the file is large. A file
 that was renamed is compared with what the image has under the former name. Which that is, the inode tells; if it is
 wrong, as inodes are used again, more has to be sent. Of SQLite's databases only the log is read, where they have one
-(see `sqlite`). Of a file that is open for appending only the end is read.
+(see `sqlite`). Of a file that is open for appending only the end is read (see `appends`).
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
+import re
 import stat
 from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
@@ -24,12 +25,13 @@ from typing import NamedTuple
 import structlog
 
 from outlive import limits
+from outlive.files.appends import Appends
 from outlive.files.changes import Change, File, Folder, Gone, Link, Moved, Path, Permit, Rights, Size, Unread, Write
 from outlive.files.compare import differences
-from outlive.files.contents import CHANGED, is_left_out, rights_of
-from outlive.files.open_files import only_append
+from outlive.files.contents import CHANGED, is_left_out, is_too_long, rights_of
+from outlive.files.open_files import Pids
 from outlive.files.sqlite import LOG, WalFollower, follow, uses_log
-from outlive.files.unreported import Pids, Unreported
+from outlive.files.unreported import Unreported
 from outlive.files.watch import Watch
 
 log = structlog.get_logger(room="files")
@@ -37,8 +39,8 @@ log = structlog.get_logger(room="files")
 MISSED = "a change was missed, and leaves only now"
 LARGE = "a large file is read whole each time it is changed in place, and answers wait for that"
 LARGE_BYTES = 256 * 1024 * 1024
-TAIL_BYTES = 256 * 1024
-"""So much before the old end of an appended file is compared too. It differs if the file was cut meanwhile."""
+_UNNAMED = re.compile(rb"#(\d+)$")
+"""The kernel calls a file by its inode if it was opened with O_TMPFILE, even after it got a name."""
 _KINDS = (stat.S_IFDIR, stat.S_IFLNK, stat.S_IFREG)
 """Sockets and pipes are names without contents: whoever uses them makes them anew."""
 
@@ -66,7 +68,7 @@ class Capture:
         self._root = root
         self._image = image
         self._watch = Watch(root)
-        self._pids = pids
+        self._appends = Appends(root, pids)
         self.unreported = Unreported(root, pids)
         self._mapped: set[Path] = set()
         """Files that were mapped for writing at the last look."""
@@ -99,27 +101,25 @@ class Capture:
     def close(self) -> None:
         """Look no more."""
         self._watch.close()
+        self._appends.close()
         while self._logs:
             self._logs.popitem()[1].close()
 
     def look(self) -> list[Change | Unread]:
         """Return what has changed. The service must stand still, and the image hold all that earlier looks found."""
+        self._room = limits.UNSHIPPED_BYTES_MAX
+        if not os.path.isdir(self._root):
+            return []  # it is being replaced: a replica that takes over now is better off with the old files than none
         changed = self._changed()
         still_open = changed.keys() - self._watch.closed
-        was_mapped, self._mapped = self._mapped, self.unreported.mapped()
-        unreported = was_mapped | self._mapped | (self._modified() - changed.keys())
-        suspects, self.suspects = self.suspects, set()
-        untold = suspects - changed.keys() - unreported
-        written = {path for path in still_open if not changed[path]} - unreported - suspects
-        changed = dict.fromkeys(unreported | suspects, False) | changed
-        self._room = limits.UNSHIPPED_BYTES_MAX
+        untold = self._add_unreported(changed)
         changes: list[Change | Unread] = [*self._read_logs(changed)]
         there = self._find(changed)
         there |= self._find(self._other_names(changed, there))
         gone = sorted(path for path in changed if path in self._known and path not in there)
         sources = self._sources(gone, there)
         for path, found in there.items():
-            changes += map(self._bounded, self._look_at(path, found, sources, only_written=path in written))
+            changes += map(self._bounded, self._look_at(path, found, sources))
         for path in gone:
             del self._known[path]
             if self._is(stat.S_IFDIR, os.path.dirname(path)):  # else it went with that
@@ -176,6 +176,17 @@ class Capture:
                     changed[path] = True
         return changed
 
+    def _add_unreported(self, changed: dict[Path, bool]) -> set[Path]:
+        """Add what may have changed without an event. Return the suspects that nothing else has named."""
+        was_mapped, self._mapped = self._mapped, self.unreported.mapped()
+        unreported = was_mapped | self._mapped | (self._modified() - changed.keys())
+        suspects, self.suspects = self.suspects, set()
+        untold = suspects - changed.keys() - unreported
+        for path in {*unreported, *suspects, *self._watch.closed, *filter(changed.get, changed)}:
+            changed.setdefault(path, False)
+            self._appends.forget(path)
+        return untold
+
     def _modified(self) -> set[Path]:
         """Return the open files whose modification time has moved since they were looked at."""
         modified = set()
@@ -200,6 +211,8 @@ class Capture:
 
     def _find_one(self, path: Path) -> _Found | None:
         """Return what has a name now, if that is to be kept."""
+        if is_too_long(path):
+            return None
         try:
             found = os.lstat(place := os.path.join(self._root, path))
         except (FileNotFoundError, NotADirectoryError):
@@ -221,6 +234,7 @@ class Capture:
         """Return what else the files are called that have changed: the kernel tells of a write by one name."""
         found = (names.get(path) for path in changed for names in (self._known, there))
         inodes = {one.inode for one in found if one and one.is_shared}
+        inodes |= {int(match[1]) for match in map(_UNNAMED.search, changed) if match}
         if not inodes:
             return set()
         return {path for path, known in self._known.items() if known.inode in inodes and path not in changed}
@@ -242,11 +256,8 @@ class Capture:
 
     # --- what is there -----------------------------------------------------------------------------------------------
 
-    def _look_at(self, path: Path, found: _Found, sources: dict[int, Path], *, only_written: bool) -> Iterator[Change]:
-        """Yield what makes the same of what the image has under this name, or has had under another.
-
-        `only_written` says that nobody has closed, renamed or mapped the file since the last look.
-        """
+    def _look_at(self, path: Path, found: _Found, sources: dict[int, Path]) -> Iterator[Change]:
+        """Yield what makes the same of what the image has under this name, or has had under another."""
         if found.kind == stat.S_IFLNK:
             target = os.readlink(os.path.join(self._root, path))
             if not self._is(stat.S_IFLNK, path) or os.readlink(os.path.join(self._image, path)) != target:
@@ -261,7 +272,7 @@ class Capture:
             elif source != path:
                 yield Moved(path, source)
             if to_compare:
-                start = self._unchanged_bytes(path, found) if only_written and source == path else 0
+                start = self._unchanged_bytes(path, found)
                 yield from self._compare(path, source, start)
                 if not start and source is not None and self._known[source].size < LARGE_BYTES:
                     self._warn_if_large(path, found.size)
@@ -270,13 +281,10 @@ class Capture:
         self._known[path] = found
 
     def _unchanged_bytes(self, path: Path, found: _Found) -> int:
-        """Return the old size of a file that was only appended to, else 0."""
-        size = self._known[path].size
-        if not TAIL_BYTES < size < found.size or found.is_shared or not only_append(self._pids(), found.inode):
+        if found.is_shared:  # it may have been closed by another name
+            self._appends.forget(path)
             return 0
-        writes = (change for change in self._compare(path, path, size - TAIL_BYTES) if isinstance(change, Write))
-        first = next(writes, None)
-        return size if first is None or first.at >= size else 0
+        return self._appends.unchanged_bytes(path, found.inode, found.size)
 
     def _bounded(self, change: Change) -> Change | Unread:
         if not isinstance(change, Write):
@@ -312,7 +320,9 @@ class Capture:
             pair = {log, log.removesuffix(LOG)}
             if pair.isdisjoint(changed):
                 continue
-            news = None if any(changed.get(path) for path in pair) else follower.look()
+            # Whoever has closed the database may not have been SQLite, and may have written past the log.
+            in_doubt = any(changed.get(path) for path in pair) or log.removesuffix(LOG) in self._watch.closed
+            news = None if in_doubt else follower.look()
             if news is None:
                 self._logs.pop(log).close()
                 changed |= {path: changed.get(path, False) for path in pair}

@@ -17,7 +17,7 @@ import structlog
 
 from outlive import limits
 from outlive.durable import remove_tree, replace_file
-from outlive.errors import OutliveError
+from outlive.errors import Misbehaviour, OutliveError
 from outlive.files.changes import frame, pieces, read_frames
 from outlive.files.image import Image
 from outlive.files.mirror import Mirror
@@ -30,6 +30,8 @@ from outlive.types import Base, Index
 log = structlog.get_logger(room="files")
 
 DRIVER = "files"
+TOO_LARGE_SECONDS = 3600.0
+"""An image that was too large to be packed is tried again after this time."""
 
 
 def reach(mirror: Mirror, ordering: Ordering) -> Index:
@@ -65,6 +67,8 @@ class CatchUp:
         """Where the log will be cut next, and how much of it had been applied there."""
         self._turns = 0
         """For how many turns a peer has been behind, without anybody who helps it."""
+        self._too_large_until = 0.0
+        """The image could not be packed. Until then the log is cut whoever is behind, or it would fill the disk."""
 
     async def run(self) -> None:
         """Go on for ever; ends by being cancelled."""
@@ -101,7 +105,7 @@ class CatchUp:
         """Pack the image if a peer needs it; else cut the log."""
         begins = self._ordering.base
         nobody_fetches = await asyncio.to_thread(self._store.release)
-        if not self._transfer.behind(begins.index + 1):
+        if not self._transfer.behind(begins.index + 1) or asyncio.get_running_loop().time() < self._too_large_until:
             self._turns = 0
             self._cut_log()
         elif nobody_fetches and max(self._transfer.live().values()) < max(begins.slot, 1):  # 0 is none
@@ -124,6 +128,11 @@ class CatchUp:
             facts = Facts(place.base, place.membership, 0, b"", True, 0)
             manifest = Manifest(self._cluster, DRIVER, facts, image, writer.end_part())
             snapshot = await asyncio.to_thread(writer.commit, manifest)
+        except Misbehaviour as error:
+            writer.abandon()
+            self._too_large_until = asyncio.get_running_loop().time() + TOO_LARGE_SECONDS
+            log.error("a replica that is behind can't be given the files", why=str(error))
+            return
         except BaseException:
             writer.abandon()
             raise

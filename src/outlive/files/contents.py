@@ -11,9 +11,12 @@ import structlog
 
 from outlive.files.changes import File, FileChange, Folder, Link, Path, Permit, Rights, Size
 from outlive.files.compare import differences
+from outlive.files.sqlite import uses_log
 
 log = structlog.get_logger(room="files")
 
+PATH_BYTES_MAX = 3072
+"""The rest of Linux's 4,096 is for the directory of a replica."""
 CHANGED = (errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.EINVAL, errno.ELOOP)
 """Something else has the name by now, or nothing."""
 
@@ -24,6 +27,8 @@ def contents(root: bytes, path: Path = b"") -> Iterator[FileChange]:
     Where somebody writes meanwhile, each file is as it was at some moment, and what goes away may be missing. What only
     another user may read is left out, as the service can't read it either: `lost+found`, say.
     """
+    if is_too_long(path):
+        return
     place = os.path.join(root, path)
     found = None
     try:
@@ -58,7 +63,14 @@ def _contents_of_file(place: bytes, path: Path) -> Iterator[FileChange]:
 def is_left_out(file: bytes) -> bool:
     """Say whether a file is made anew when the service starts. What a crash leaves of it is of no use, or worse."""
     database = file.removesuffix(b"-shm")
-    return os.path.basename(file) == b"postmaster.pid" or (database != file and os.path.exists(database))
+    return os.path.basename(file) == b"postmaster.pid" or (database != file and uses_log(database))
+
+
+def is_too_long(path: Path) -> bool:
+    """Say whether a path has to be left out, and name it if so: no replica could apply a change of it, ever."""
+    if len(path) > PATH_BYTES_MAX:
+        log.error("a path is too long to be replicated", begins=os.fsdecode(path[:200]), bytes_max=PATH_BYTES_MAX)
+    return len(path) > PATH_BYTES_MAX
 
 
 def rights_of(found: os.stat_result) -> Rights:

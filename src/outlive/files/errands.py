@@ -55,7 +55,7 @@ class Errands:
         Raises Misuse, and Elsewhere.
         """
         await in_thread(refuse_partial, source)
-        refuse_taken(before)
+        refuse_taken(before, "the present files would go there: move it away, or name another place with --before")
         if not self._executor.reigns:
             raise NOT_HERE
         if self._executor.replacement is not None:

@@ -53,6 +53,8 @@ class Exchanges:
         """Requests that have begun and are not answered."""
         self.later = b""
         """What came behind a request with a key, or with one that is not the first: such a request is alone."""
+        self._held = b""
+        """The start of a head. The rest may have a key, and some services execute half a head when it is cut off."""
         self._asked_again = 0
         """So often since the last answer."""
         self._on_opaque = on_opaque
@@ -82,8 +84,8 @@ class Exchanges:
 
     @property
     def asking(self) -> bool:
-        """Whether a request has come in part."""
-        return self._requests.within
+        """Whether a request has come in part, and more than what is held back."""
+        return self._requests.within and not self._held
 
     @property
     def answering(self) -> bool:
@@ -103,6 +105,7 @@ class Exchanges:
         if self.later or (self.keyed and self.keyed.whole):
             self.later += data
             return b""
+        held, self._held = self._held, b""
         try:
             self._follow(self._requests, data)
         except Wait:
@@ -112,7 +115,10 @@ class Exchanges:
             self.keyed.add(self._requests.take_rest(), ended=True)  # the gate refuses it, and says why
         if self.keyed:
             return bytes(self.keyed.copy or b"") if self.keyed.whole else b""
-        return data[: max(0, len(data) - len(self.later))]
+        if not self.opaque:
+            self._held = self._requests.partial_head
+        data = held + data
+        return data[: max(0, len(data) - len(self.later) - len(self._held))]
 
     def take_later(self) -> bytes:
         """Return what had to wait."""

@@ -270,8 +270,16 @@ class Executor:
             reign = reign.after(self._mirror.index, entry)
             while self._mirror.reign != reign:  # one who leads no longer may drop what it was given
                 taken = self._ordering.propose(batch_of(entry), while_low=True)  # the service has done it already
-                await self._more(limits.REPROPOSE_SECONDS if taken else limits.TICK_SECONDS)
+                await self._wait_for(reign, limits.REPROPOSE_SECONDS if taken else limits.TICK_SECONDS)
         return reign
+
+    async def _wait_for(self, reign: Reign, seconds: float) -> None:
+        """Wait until this holds, or so long. To propose again at any other entry would double all that follow."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while self._mirror.reign != reign:
+                    self._progress.clear()
+                    await self._progress.wait()
 
     # --- the service -------------------------------------------------------------------------------------------------
 
@@ -301,9 +309,11 @@ class Executor:
 
     async def hand_over(self) -> None:
         """Ask another replica to lead, once all have what was missed here."""
-        with contextlib.suppress(TimeoutError):
+        try:
             async with asyncio.timeout(limits.LAST_COMPARISON_SECONDS_MAX):
                 await self.compare()
+        except TimeoutError:
+            log.warning("hands over before all files were compared", seconds=limits.LAST_COMPARISON_SECONDS_MAX)
         self._ordering.hand_over()
 
     async def _keep_alive(self) -> None:

@@ -35,6 +35,7 @@ class Passage:
         self._kind = kind or Client
         self._clients: dict[Client, None] = {}
         """In the order in which they came."""
+        self._connecting: dict[Client, asyncio.Timeout] = {}
         self._closed = False
         self.is_dying: Callable[[], bool] = lambda: False
         """Says whether the service has died: then the end of a connection is no sign that all has come."""
@@ -47,13 +48,14 @@ class Passage:
         client, connection = self._kind(self, transport), None
         client.framed = guest
         try:
-            async with asyncio.timeout(limits.SERVICE_CONNECT_SECONDS_MAX):
+            async with asyncio.timeout(limits.SERVICE_CONNECT_SECONDS_MAX) as self._connecting[client]:
                 connection, _ = await asyncio.get_running_loop().create_connection(lambda: client, *self._address)
                 if await client.taken() and not self._closed:
                     self._clients[client] = None
         except OSError:  # TimeoutError is one of them
             return None
         finally:
+            del self._connecting[client]
             if connection is not None and client not in self._clients:
                 connection.abort()
         return client if client in self._clients else None
@@ -69,6 +71,9 @@ class Passage:
     def close(self) -> None:
         """Cut all connections, and take no more: who is just being connected would never get an answer."""
         self._closed = True
+        for patience in self._connecting.values():
+            if not patience.expired():
+                patience.reschedule(0)  # a dead machine would keep them waiting, though another has taken over
         for client in tuple(self._clients):
             client.cut()
 

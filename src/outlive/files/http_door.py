@@ -90,7 +90,7 @@ class HttpDoor(asyncio.Protocol):
             self._on_keyed(self._exchanges.keyed, data)
         elif self._service is not None:
             self._service.send(data)
-        else:
+        elif data:
             self._unsent += data
             self._look_for_service()
         if self._exchanges.later:

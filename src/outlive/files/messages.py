@@ -14,6 +14,7 @@ from outlive.protocols.fields import FIELD_LINES, METHOD_OVERRIDES, SAFE_METHODS
 CHUNKED = -1
 """In place of a length."""
 _HEAD = re.compile(rb"[\r\n]*(" + TEXT + rb")\r\n(" + FIELD_LINES + rb")\r\n")
+_START_OF_HEAD = re.compile(rb"[\r\n]*[A-Z-]*(?: [^\r\n]*(?:\r\n[^\r\n]*)*\r?)?")
 _CHUNK_LINE = re.compile(rb"([0-9A-Fa-f]+)[ \t]*(?:;.*)?\r\n")
 
 
@@ -99,6 +100,12 @@ class Messages:
     def within(self) -> bool:
         """Whether a message has begun and not ended."""
         return bool(self._buffer or self._left or self._chunked)
+
+    @property
+    def partial_head(self) -> bytes:
+        """What has come of the head of a request; nothing if it does not look like one."""
+        is_head = self._buffer and not self._chunked and _START_OF_HEAD.fullmatch(self._buffer)
+        return bytes(self._buffer) if is_head else b""
 
     def feed(self, data: bytes) -> None:
         """Take bytes as they pass. Raises Opaque, and Wait."""

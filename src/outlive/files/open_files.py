@@ -6,11 +6,13 @@ import contextlib
 import os
 import re
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
+Pids = Callable[[], Iterable[int]]
+"""Returns the processes of the service."""
 _FLAGS = re.compile(rb"^flags:\s*(\d+)", re.MULTILINE)
-_SHARED_AND_WRITABLE = re.compile(rb"w[-x]s \S+ \S+ \d+ +(/.*)")
+_SHARED = re.compile(rb" [-r]([-w])[-x]s \S+ \S+ \d+ +(/.*)")
 _GONE = (FileNotFoundError, ProcessLookupError)
 
 
@@ -40,10 +42,10 @@ def only_append(pids: Iterable[int], inode: int) -> bool:
         return False
 
 
-def mappings(pid: int) -> set[bytes]:
-    """Return the names of the files that a process can change by writing to its memory."""
+def mappings(pid: int) -> set[tuple[bytes, bool]]:
+    """Return the names of the files that a process has shared mappings of, and whether those are writable."""
     try:
-        return set(_SHARED_AND_WRITABLE.findall(_read(pid, "maps")))
+        return {(name, right == b"w") for right, name in _SHARED.findall(_read(pid, "maps"))}
     except (*_GONE, PermissionError):
         return set()
 

@@ -67,7 +67,7 @@ def copy_out(image: Path, to: Path) -> None:
         remove_tree(draft)
 
 
-def refuse_taken(to: Path) -> None:
+def refuse_taken(to: Path, hint: str = "name a new directory, or move it away") -> None:
     """Raise Misuse unless a directory may be made there."""
     try:
         taken = any(to.iterdir())
@@ -78,7 +78,7 @@ def refuse_taken(to: Path) -> None:
             raise Misuse(f"can't be read: {error.strerror} - {to}", "name a new directory") from error
         taken = True
     if taken:
-        raise Misuse(f"something is there already - {to}", "name a new directory, or move it away")
+        raise Misuse(f"something is there already - {to}", hint)
 
 
 def refuse_partial(source: Path) -> None:

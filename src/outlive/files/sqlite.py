@@ -18,6 +18,7 @@ Format", section 2).
 
 from __future__ import annotations
 
+import contextlib
 import os
 import struct
 from typing import NamedTuple
@@ -173,8 +174,10 @@ def follow(root: bytes, database: Path) -> WalFollower | None:
 
 def uses_log(database: bytes) -> bool:
     """Say whether a file is a database that is written by way of its log."""
-    with open(database, "rb", buffering=0) as file:
-        start = file.read(20)
+    start = b""
+    if os.path.isfile(database):
+        with contextlib.suppress(FileNotFoundError), open(database, "rb", buffering=0) as file:
+            start = file.read(20)
     return start.startswith(b"SQLite format 3\0") and start.endswith(b"\2\2")
 
 

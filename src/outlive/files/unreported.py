@@ -8,14 +8,11 @@ are open.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 from outlive.files.changes import Path
 from outlive.files.contents import is_left_out
-from outlive.files.open_files import descriptors, mapped_pages, mappings
-
-Pids = Callable[[], Iterable[int]]
-"""Returns the processes of the service."""
+from outlive.files.open_files import Pids, descriptors, mapped_pages, mappings
 
 
 class Unreported:
@@ -35,8 +32,9 @@ class Unreported:
         before, self._plain = self._plain, {}
         for pid in self._pids():
             pages = mapped_pages(pid)
-            if pages != before.get(pid) and (ours := self._ours(mappings(pid))):
-                found |= ours
+            shared = set() if pages == before.get(pid) else mappings(pid)
+            if shared and self._ours(name for name, _ in shared):  # a read-only one can turn writable at the same size
+                found |= self._ours(name for name, writable in shared if writable)
             else:
                 self._plain[pid] = pages
         return found

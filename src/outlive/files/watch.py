@@ -13,7 +13,7 @@ from inotify_simple import INotify, flags
 
 from outlive.errors import Misuse
 from outlive.files.changes import Path
-from outlive.files.contents import CHANGED
+from outlive.files.contents import CHANGED, is_too_long
 
 log = structlog.get_logger(room="files")
 
@@ -29,6 +29,7 @@ class Watch:
     """Watches a directory and all below it."""
 
     def __init__(self, root: bytes) -> None:
+        self._name = root
         self._root = os.path.realpath(root)
         try:
             self._notify = INotify(nonblocking=True)
@@ -42,6 +43,8 @@ class Watch:
         """Of the files that `read` returned last, those that a writer has closed."""
         self._told = False
         """The operator knows of these."""
+        self._top = os.open(root, os.O_PATH)
+        """Keeps the directory's inode from being used again, so that another one in its place shows."""
         self.add(b"")
 
     @property
@@ -49,14 +52,24 @@ class Watch:
         """Whether nothing has changed since the last look."""
         waiting = array("i", [0])
         ioctl(self._notify, FIONREAD, waiting)
-        return not (waiting[0] or self._unwatched)
+        return not (waiting[0] or self._unwatched or self._is_replaced())
+
+    def _is_replaced(self) -> bool:
+        """Say whether the service has put another directory in the place of its own, as a reset or a restore may."""
+        try:
+            return not os.path.samestat(os.stat(self._name), os.fstat(self._top))
+        except FileNotFoundError:
+            return False
 
     def close(self) -> None:
         """Watch no more."""
         self._notify.close()
+        os.close(self._top)
 
     def add(self, directory: Path) -> list[Path]:
         """Watch a directory and all below it; return what is in there."""
+        if is_too_long(directory):
+            return []
         place = os.path.join(self._root, directory)
         if os.path.realpath(os.path.dirname(place)) != os.path.dirname(place):
             return []  # a link leads there now: the directory has another name, or is none of ours
@@ -88,12 +101,14 @@ class Watch:
                 log.error(NO_WATCH, first=os.fsdecode(place), hint=MORE_WATCHES)
 
     def read(self) -> tuple[dict[Path, bool], bool]:
-        """Return what has changed; and whether the kernel has dropped events, so that all may have changed.
+        """Return what has changed; and whether events were lost, so that all may have changed.
 
         Of each name it says whether something else may have it now, or nothing.
         """
         changed: dict[Path, bool] = {}
-        lost = False
+        if lost := self._is_replaced():
+            os.close(self._top)
+            self._root, self._top = os.path.realpath(self._name), os.open(self._name, os.O_PATH)
         self.closed = set()
         for number, mask, _, name in self._notify.read(timeout=0):
             lost |= bool(mask & flags.Q_OVERFLOW)

@@ -132,6 +132,7 @@ class ControlGroup:
         try:
             while b"frozen 1" not in os.pread(self._events, _EVENTS_BYTES, 0):
                 time.sleep(0)  # a thread that waits for the disk comes first
+                os.write(self._freeze, b"1")  # `kill` may have thawed the group, and we would wait for ever
             yield
         finally:
             os.write(self._freeze, b"0")
