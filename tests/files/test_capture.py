@@ -309,10 +309,16 @@ def test_a_path_that_no_replica_could_take_away_again_is_named_and_left_out(make
 
 
 @pytest.mark.parametrize("take_away", [shutil.rmtree, lambda root: root.rename(root.with_name("old"))])
-def test_the_service_may_replace_its_whole_directory(take_away: Callable[[Path], object], make: Make) -> None:
+@pytest.mark.parametrize("seen", [False, True])
+def test_the_service_may_replace_its_whole_directory(
+    seen: bool, take_away: Callable[[Path], object], make: Make
+) -> None:
     pair = make(fill)
     take_away(pair.root)
-    assert not pair.look()
+    assert pair.capture.has_just_gone
+    if seen:
+        pair.look()
+        assert (os.listdir(pair.image.files), pair.capture.idle) == ([], True)
     pair.root.mkdir()
     for text in ("new", "newer"):
         (pair.root / "note").write_text(text)

@@ -53,3 +53,14 @@ async def test_the_log_is_still_cut_if_the_image_is_too_large(trio: Trio, monkey
         await trio.start(THREE)
         await until(lambda: any("can't be given the files" in line["event"] for line in logs))
     await write_until_cut()
+
+
+async def test_a_restart_does_not_put_off_the_next_cut(trio: Trio) -> None:
+    await trio.start()
+    await trio.ask("POST", "one")
+    me = trio.executing()
+    before = trio.lives[me].copy.mirror
+    await before.store()
+    await trio.stop()
+    await trio.start(me)
+    assert trio.lives[me].copy.mirror.log_bytes >= before.stored.log_bytes > 0

@@ -102,6 +102,7 @@ def test_copies_that_had_parted_are_equal_again_once_the_service_is_mended(servi
     assert deadletter(lottery, "drop", str(letter["index"])).returncode == 0
     with PersistentClient(lottery.urls()) as client:
         assert add(client, 7).status == 201
+    lottery.settled()  # the answer came from a majority, and the third copy may still replay
     first, *others = states(lottery, "/numbers")
     assert others == [first] * 2
 

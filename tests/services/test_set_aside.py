@@ -88,6 +88,7 @@ def test_one_that_ends_the_service_after_its_answer_is_left_to_the_operator(serv
         assert deadletter(shop, "drop", str(guilty)).returncode == 0
     for one in ordering:
         one.result()
+    shop.settled()
     eventually(lambda: len({str(orders) for orders in states(shop, "/orders")}) == 1, 60, "all copies are equal")
     (orders, *_) = states(shop, "/orders")
     assert isinstance(orders, list)

@@ -94,6 +94,11 @@ class Capture:
         return not (self.unreported.mapped() or self._modified()) and self._watch.idle
 
     @property
+    def has_just_gone(self) -> bool:
+        """Whether the directory itself is missing, while the image still has its files."""
+        return len(self._known) > 1 and not os.path.isdir(self._root)
+
+    @property
     def left_unread(self) -> bool:
         """Whether the last look found too much to hold in memory. Then the files must not change before `read` ends."""
         return self._room < 0
@@ -108,15 +113,13 @@ class Capture:
     def look(self) -> list[Change | Unread]:
         """Return what has changed. The service must stand still, and the image hold all that earlier looks found."""
         self._room = limits.UNSHIPPED_BYTES_MAX
-        if not os.path.isdir(self._root):
-            return []  # it is being replaced: a replica that takes over now is better off with the old files than none
         changed = self._changed()
         still_open = changed.keys() - self._watch.closed
         untold = self._add_unreported(changed)
         changes: list[Change | Unread] = [*self._read_logs(changed)]
         there = self._find(changed)
         there |= self._find(self._other_names(changed, there))
-        gone = sorted(path for path in changed if path in self._known and path not in there)
+        gone = sorted(path for path in changed if path and path in self._known and path not in there)
         sources = self._sources(gone, there)
         for path, found in there.items():
             changes += map(self._bounded, self._look_at(path, found, sources))

@@ -25,7 +25,7 @@ from outlive.ordering import Ordering
 from outlive.replica.drivers import PiecesReader
 from outlive.replica.transfer import Transfer
 from outlive.storage.snapshots import Chunk, Facts, Manifest, Snapshot, SnapshotStore, SnapshotWriter
-from outlive.types import Base, Index
+from outlive.types import Index
 
 log = structlog.get_logger(room="files")
 
@@ -63,8 +63,6 @@ class CatchUp:
         self._overtaken = asyncio.Event()
         """Set when a snapshot leads further than the log."""
         transfer.on_overtaken = self._overtaken.set
-        self._cut: tuple[Base, int] = (mirror.stored.base, 0)
-        """Where the log will be cut next, and how much of it had been applied there."""
         self._turns = 0
         """For how many turns a peer has been behind, without anybody who helps it."""
         self._too_large_until = 0.0
@@ -114,10 +112,12 @@ class CatchUp:
                 await self._pack()
 
     def _cut_log(self) -> None:
-        base, applied_bytes = self._cut
-        if self._mirror.applied_bytes - applied_bytes >= limits.LOG_KEPT_BYTES:
+        mirror = self._mirror
+        base, log_bytes = mirror.next_cut
+        reached = base.slot <= self._ordering.status().point  # not yet, just after the image of a peer has come
+        if reached and mirror.stored.log_bytes - log_bytes >= limits.LOG_KEPT_BYTES:
             self._ordering.trim(base)
-            self._cut = self._mirror.stored.base, self._mirror.applied_bytes
+            mirror.next_cut = mirror.stored.base, mirror.stored.log_bytes
 
     async def _pack(self) -> None:
         place = self._mirror.stored

@@ -13,6 +13,7 @@ import itertools
 import os
 import secrets
 import subprocess
+import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import NamedTuple
@@ -42,6 +43,8 @@ log = structlog.get_logger(room="files")
 
 OPEN_FILES_SECONDS = 2.0
 """How often the service's open files and sockets are listed."""
+SWAP_TICKS_MAX = 20
+"""A service that has moved its directory away gets so long to put another there. Then it is replicated as empty."""
 REST = 20
 """So many times as long as it reads, whoever compares the service's files with the image rests: 5 % of a disk do."""
 
@@ -211,10 +214,7 @@ class Executor:
 
     async def _round(self, reign: Reign, gate: Gate, capture: Capture) -> Reign | None:
         """Release the answers that have arrived, once it is safe. Return what holds then; None if the reign is over."""
-        if not gate.held.is_set():
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(limits.SHIP_SECONDS):  # wait_for may lose a cancellation
-                    await gate.held.wait()
+        await gate.gather()
         with contextlib.ExitStack() as stop:
             async with self._mirror.changing:
                 if self._mirror.reign != reign:
@@ -255,6 +255,12 @@ class Executor:
         all of those that have been answered."""
         with contextlib.ExitStack() as moment:
             moment.enter_context(self._processes.stopped())
+            for _ in range(SWAP_TICKS_MAX):
+                if not capture.has_just_gone:
+                    break
+                moment.close()
+                time.sleep(limits.TICK_SECONDS)
+                moment.enter_context(self._processes.stopped())
             changes = capture.look()
             if capture.left_unread:
                 stop.enter_context(moment.pop_all())
@@ -382,12 +388,8 @@ class Executor:
     async def barrier(self) -> None:
         """Return once all that was delivered anywhere by now is applied here."""
         points: asyncio.Queue[Slot] = asyncio.Queue()
-        point = None
-        while point is None:  # a leader that dies takes the question with it
-            self._ordering.read_barrier(points.put_nowait)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(limits.REPROPOSE_SECONDS):
-                    point = await points.get()
+        self._ordering.read_barrier(points.put_nowait)
+        point = await points.get()
         while self._mirror.point < point:
             await self._more(limits.REPROPOSE_SECONDS)
 

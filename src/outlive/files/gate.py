@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import socket
 import struct
 from collections.abc import Callable
@@ -23,6 +24,11 @@ from outlive.types import Index
 WELCOME = b"+"
 KEYED = b"\0"
 """Goes before a request with an `Idempotency-Key`, which has a connection to the gate of its own. No HTTP begins so."""
+BODY_SECONDS_MAX = 0.002
+BUSY_CLIENTS = 16
+BUSY_SECONDS = 0.005
+"""While so many clients queue at the service, a round waits so long for more answers: each costs all replicas time."""
+_HEAD_OF_A_BODY = re.compile(rb"HTTP/1\.1 .*\ncontent-length: [1-9]", re.IGNORECASE | re.DOTALL)
 _FRAME = struct.Struct(">QI")
 """How far the log was, and how many bytes follow."""
 
@@ -35,6 +41,8 @@ class Passage:
         self._kind = kind or Client
         self._clients: dict[Client, None] = {}
         """In the order in which they came."""
+        self.unanswered: set[Client] = set()
+        """Who has sent something since their last answer."""
         self._connecting: dict[Client, asyncio.Timeout] = {}
         self._closed = False
         self.is_dying: Callable[[], bool] = lambda: False
@@ -63,6 +71,7 @@ class Passage:
     def forget(self, client: Client) -> None:
         """A client is gone."""
         self._clients.pop(client, None)
+        self.unanswered.discard(client)
 
     def answer(self, client: Client, data: bytes) -> None:
         """Take an answer for a client; none at all is the end of its connection."""
@@ -92,6 +101,9 @@ class Gate(Passage):
         self.held = asyncio.Event()
         """Set while answers wait."""
         self._answers: list[tuple[Client, bytes]] = []
+        self._last_round = 0
+        """How many answers were noted last."""
+        self._body_timer: asyncio.TimerHandle | None = None
         self._marks: list[asyncio.Future[bool]] = []
         self._noted: list[asyncio.Future[bool]] = []
         """Marks that go with the answers noted last."""
@@ -99,13 +111,34 @@ class Gate(Passage):
     def answer(self, client: Client, data: bytes) -> None:
         """Hold an answer back."""
         client.hold(data)
+        self.unanswered.discard(client)
+        if data and self._answers and self._answers[-1][0] is client:
+            data = self._answers.pop()[1] + data  # one system call for head and body
         self._answers.append((client, data))
-        self.held.set()
+        if self.held.is_set():
+            return
+        if data.endswith(b"\r\n\r\n") and _HEAD_OF_A_BODY.match(data):
+            # Many servers send the body a moment later. It would have to wait for a second round.
+            self._body_timer = asyncio.get_running_loop().call_later(BODY_SECONDS_MAX, self.held.set)
+        else:
+            self.held.set()
+
+    async def gather(self) -> None:
+        """Wait until it is time for a round: answers have come, or changes have waited long enough."""
+        if not self.held.is_set():
+            timer = asyncio.get_running_loop().call_later(limits.SHIP_SECONDS, self.held.set)
+            await self.held.wait()
+            timer.cancel()
+        if self._body_timer is not None:
+            self._body_timer.cancel()
+        if self._last_round > 1 and len(self.unanswered) >= BUSY_CLIENTS:
+            await asyncio.sleep(BUSY_SECONDS)
 
     def note(self) -> list[tuple[Client, bytes]]:
         """Return the answers that have arrived. What they tell of is in the service's files by now."""
         answers, self._answers = self._answers, []
         self._noted, self._marks = self._marks, []
+        self._last_round = len(answers)
         self.held.clear()
         return answers
 
@@ -161,6 +194,7 @@ class Client(asyncio.Protocol):
         """Pass on what the client sent."""
         if not self._service.is_closing():  # its end may be held back
             self._service.write(data)
+            self._passage.unanswered.add(self)
 
     def end(self) -> None:
         """The client sends no more, and waits for what is still to come."""

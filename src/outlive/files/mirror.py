@@ -21,7 +21,7 @@ import msgspec
 
 from outlive.durable import fsync_path, remove_tree, replace_file
 from outlive.errors import StorageBroken
-from outlive.files.changes import Change, frame, read_frames, unpack
+from outlive.files.changes import Change, Write, frame, is_small, read_frames, unpack
 from outlive.files.entries import Comparing, Lead, Part, Update, entries_of
 from outlive.files.image import Image
 from outlive.files.reigns import Reign
@@ -38,6 +38,10 @@ class Place(msgspec.Struct, frozen=True, array_like=True):
     membership: Membership
     """In force for the next slot."""
     reign: Reign = Reign()
+    log_bytes: int = 0
+    """Applied up to here. Counted from each start, a log would never be cut where sidecars restart often."""
+    next_cut: tuple[Base, int] = (NO_BASE, 0)
+    """Where the log will be cut next, and `log_bytes` there."""
 
 
 class Mirror:
@@ -50,8 +54,6 @@ class Mirror:
         """Told when another replica has come to execute the service."""
         self.on_compare: Callable[[Index, Comparing], Awaitable[None]] = lambda index, entry: asyncio.sleep(0)
         """Told of entries by which images are compared, while this one stands still."""
-        self.applied_bytes = 0
-        """Of the log, since this process began."""
         self._ordering = ordering
         self._directory = directory
         self._parts = directory / "parts"
@@ -74,6 +76,7 @@ class Mirror:
         self.stored = _load(self._directory / "place") or self._origin
         self.image = Image(self._directory, self.stored.base.index)
         self.reign, self._membership = self.stored.reign, self.stored.membership
+        self.log_bytes, self.next_cut = self.stored.log_bytes, self.stored.next_cut
         self.point: Slot = self.stored.base.slot
         """The image holds what was ordered up to here."""
         self.index: Index = self.stored.base.index
@@ -88,12 +91,13 @@ class Mirror:
                 while self.point >= self._ordering.base.slot and (entries := self._ordering.entries(self.point)):
                     for delivered in entries:
                         await self._apply(delivered)
+                    await asyncio.sleep(0)  # a long way to catch up must not hold up heartbeats
 
     async def store(self) -> None:
         """Store the present place, once the disk has all up to it."""
         if self.reign.parts or self.point == self.stored.base.slot:
             return  # parts that came before the place would be missing after a start
-        place = Place(self._ordering.base_at(self.point), self._membership, self.reign)
+        place = Place(self._ordering.base_at(self.point), self._membership, self.reign, self.log_bytes, self.next_cut)
         await asyncio.to_thread(self._store, place)
         self.stored = place
         await asyncio.to_thread(self.image.forget, place.base.index)
@@ -131,7 +135,7 @@ class Mirror:
         membership = Membership.of(delivered.batch)
         if membership is not None and membership.follows(self._membership):
             self._membership = membership
-        self.applied_bytes += len(delivered.batch.payload)
+        self.log_bytes += len(delivered.batch.payload)
         somebody_came = reign.began != self.reign.began
         # Together, and no sooner: others store the place, or compare with the image, while a thread changes it.
         self.reign, self.point = reign, delivered.point
@@ -146,7 +150,10 @@ class Mirror:
                 await in_thread(self._keep, entry)
             else:
                 for changes in self._changes(entry):
-                    await in_thread(self.image.apply, index, changes)
+                    if is_small(changes) and all(isinstance(change, Write) for change in changes):
+                        self.image.apply(index, changes)  # that is done sooner than a thread wakes up
+                    else:
+                        await in_thread(self.image.apply, index, changes)
         except OSError as error:
             # The next start brings it back to the stored place, and applies all again.
             raise StorageBroken(f"the image can't be changed: {error}", "see whether its disk has room") from error

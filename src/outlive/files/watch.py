@@ -43,7 +43,7 @@ class Watch:
         """Of the files that `read` returned last, those that a writer has closed."""
         self._told = False
         """The operator knows of these."""
-        self._top = os.open(root, os.O_PATH)
+        self._top: int | None = os.open(root, os.O_PATH)
         """Keeps the directory's inode from being used again, so that another one in its place shows."""
         self.add(b"")
 
@@ -55,16 +55,22 @@ class Watch:
         return not (waiting[0] or self._unwatched or self._is_replaced())
 
     def _is_replaced(self) -> bool:
-        """Say whether the service has put another directory in the place of its own, as a reset or a restore may."""
+        """Say whether the service has removed or replaced its directory, as a reset or a restore may."""
         try:
-            return not os.path.samestat(os.stat(self._name), os.fstat(self._top))
+            found = os.stat(self._name)
         except FileNotFoundError:
-            return False
+            return self._top is not None
+        return self._top is None or not os.path.samestat(found, os.fstat(self._top))
 
     def close(self) -> None:
         """Watch no more."""
         self._notify.close()
-        os.close(self._top)
+        self._close_top()
+
+    def _close_top(self) -> None:
+        if self._top is not None:
+            os.close(self._top)
+            self._top = None
 
     def add(self, directory: Path) -> list[Path]:
         """Watch a directory and all below it; return what is in there."""
@@ -107,8 +113,9 @@ class Watch:
         """
         changed: dict[Path, bool] = {}
         if lost := self._is_replaced():
-            os.close(self._top)
-            self._root, self._top = os.path.realpath(self._name), os.open(self._name, os.O_PATH)
+            self._close_top()
+            if os.path.exists(self._name):
+                self._root, self._top = os.path.realpath(self._name), os.open(self._name, os.O_PATH)
         self.closed = set()
         for number, mask, _, name in self._notify.read(timeout=0):
             lost |= bool(mask & flags.Q_OVERFLOW)

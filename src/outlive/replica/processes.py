@@ -242,11 +242,15 @@ def _descendants(pids: Iterable[int]) -> set[int]:
 
 
 def _children(pid: int) -> list[int]:
-    found: list[int] = []
+    return [int(child) for children in _of_threads(pid, "children") for child in children.split()]
+
+
+def _of_threads(pid: int, name: str) -> Iterator[bytes]:
+    """Yield a file in /proc of each thread of a process. One that ends meanwhile must not hide the others."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         for thread in os.listdir(f"/proc/{pid}/task"):
-            found += map(int, Path(f"/proc/{pid}/task/{thread}/children").read_text().split())
-    return found
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                yield Path(f"/proc/{pid}/task/{thread}/{name}").read_bytes()
 
 
 def _stop(pid: int, stopped: list[int]) -> None:
@@ -262,12 +266,7 @@ def _stop(pid: int, stopped: list[int]) -> None:
 
 def _stands(pid: int) -> bool:
     """Say whether no thread of a process executes anything, nor is in a system call."""
-    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-        for thread in os.listdir(f"/proc/{pid}/task"):
-            status = Path(f"/proc/{pid}/task/{thread}/stat").read_bytes()
-            if _state(status) not in _STANDING:
-                return False
-    return True
+    return all(_state(status) in _STANDING for status in _of_threads(pid, "stat"))
 
 
 def _state(status: bytes) -> bytes:
