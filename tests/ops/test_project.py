@@ -177,3 +177,12 @@ def test_paths_into_the_project_lead_into_the_place(tmp_path: Path) -> None:
         "app.py": "app.py",
     }.items():
         assert moved(text, tmp_path / "a.b", "PLACE") == told
+
+
+def test_a_link_that_leads_elsewhere_makes_another_version(project: Path) -> None:
+    versions = []
+    for target in ("app.py", "data"):
+        (project / "current").symlink_to(target)
+        versions.append(Project(project, large=False).copy(project.parent / "copy"))
+        (project / "current").unlink()
+    assert versions[0] != versions[1]

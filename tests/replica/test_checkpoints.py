@@ -289,3 +289,13 @@ async def test_the_last_one_waits_while_the_log_grows(copy: Copy, monkeypatch: p
     behind = False
     await last
     assert copy.store.held[0].index == 5
+
+
+async def test_the_state_of_a_service_that_has_replaced_itself_is_thrown_away(gated: Copy, gate: Gate) -> None:
+    gated.checkpoints.is_dying = lambda: True
+    gate.open.set()
+    gated.run()
+    gated.deliver(*range(1, 16))
+    await gated.ready(15)
+    await until(lambda: not gated.checkpoints.under_way)
+    assert not gated.store.held

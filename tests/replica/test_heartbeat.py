@@ -14,7 +14,7 @@ import pytest
 from tests.replica.parts import Request, TinyService, free_address, hang, http, until
 
 from outlive import limits
-from outlive.replica.heartbeat import Heartbeat, listens, missing_sign
+from outlive.replica.heartbeat import Heartbeat, lack, listens, missing_sign
 
 APP = """
 async def asgi(scope, receive, send):
@@ -162,3 +162,12 @@ async def test_only_who_ever_gave_a_sign_is_missed(monkeypatch: pytest.MonkeyPat
         server.close()
         reacts = True
         await until(lambda: served == connections)
+
+
+async def test_a_server_that_only_listens_is_not_up(tmp_path: Path) -> None:
+    """So it is with a master that has not forked its workers yet."""
+    async with running(SERVERS["http.server"], tmp_path) as (port, process):
+        process.send_signal(signal.SIGSTOP)
+        assert await lack("127.0.0.1", port, "", must_react=True)
+        process.send_signal(signal.SIGCONT)
+        assert not await lack("127.0.0.1", port, "", must_react=True)

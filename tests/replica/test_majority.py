@@ -211,3 +211,20 @@ async def test_a_copy_that_did_what_failed_at_the_others_knows_so_after_a_restar
     await until(lambda: three.views[THREE].agreement.agreed == 2)
     three.answer(THREE, 1)
     assert three.start(THREE, first_life=False).wrong_at == 1
+
+
+async def test_a_command_is_not_left_out_because_it_failed_in_another_way_here(tmp_path: Path) -> None:
+    three = Three(tmp_path, 1)
+    for me, status in ((ONE, 500), (TWO, 500), (THREE, 507)):
+        three.answer(me, 1, status=status)
+    await until(lambda: three.troubles[THREE])
+    assert not three.views[THREE].agreement.failure(1)
+
+
+async def test_the_answer_of_a_contract_service_survives_a_kill_right_after_it(tmp_path: Path) -> None:
+    three = Three(tmp_path, 2)
+    three.views[ONE].agreement.keeps_each_answer = True
+    three.answer(ONE, 1)
+    killed = three.views.pop(ONE)
+    assert three.start(ONE, first_life=False).agreement.recalled == 1
+    killed.close()

@@ -122,6 +122,7 @@ def service(config: SidecarConfig, *, presumed_fresh: bool, processes: Processes
         processes or processes_of(Path(config.data_dir)),
         app.ready,
         app.start_seconds,
+        must_react=config.files is None,
     )
 
 

@@ -92,6 +92,8 @@ class Project:
             for name, source, link in self._parts:
                 if link is not None:
                     (to / name).symlink_to(link)
+                    if source.name not in LINKED and source != self._files:  # as in current -> releases/2
+                        digests[_shown(name)] = f"link to {_shown(link)}"
                 elif source.is_dir():
                     (to / name).mkdir()
                     directories.append((source, to / name))

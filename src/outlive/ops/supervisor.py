@@ -82,7 +82,7 @@ class Supervisor:
             # By files, nothing that was answered is executed again.
             self._cluster = directory.admit(cluster, version, keep_log=keep_log or bool(run.files))
         if directory.kept is not None:
-            display.note(f"another version goes on; the one before still runs with --data-dir {directory.kept}")
+            display.note(f"another version goes on; the one before can be run with --data-dir {directory.kept}")
         remove_tree(directory.project)
         draft.rename(directory.project)
         self._shared_port = ports.reserve(plan.front)

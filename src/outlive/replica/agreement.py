@@ -111,6 +111,8 @@ class Agreement:
         """Is told of an answer that this copy gave and the majority did not, where no rebuild follows at once."""
         self.next_set_aside: Callable[[Index], Index] = lambda first: FOR_EVER
         """Returns the first command from there on that the log says not to execute."""
+        self.keeps_each_answer = False
+        """Each is written before the next command. A service that keeps its own state never gives it again."""
         self.agreed = ledger.agreed_at_start
         """Everything up to here has an answer that a majority gave."""
         self.executed: Index = 0
@@ -190,6 +192,8 @@ class Agreement:
             self._ledger.cut(index - 1)
         if index > self._ledger.last:
             self._ledger.put(index, digest)
+            if self.keeps_each_answer:
+                self._ledger.keep(self.agreed)
             self._flush_soon(more=more)
         elif not alike(digest, self._ledger.get(index)):
             self._found_wrong(WrongAnswer(index, digest, self._ledger.get(index)))

@@ -143,9 +143,10 @@ def has_failed(digest: bytes) -> bool:
 def is_made_good(failure: bytes, answer: bytes) -> bool:
     """Say whether a service does now what had failed, for a reason of the moment: a locked file, a full disk.
 
-    A refusal (4xx) tells of the state instead. And a service that answers 503 may be loading.
+    A refusal (4xx) tells of the state instead. And another failure may be this copy's own: left out for that, a
+    command would lack here what it changed at the others before it failed.
     """
-    return has_failed(failure) and failure[:_STATUS_BYTES] >= _SERVER_ERROR and answer not in (failure, SAID_503)
+    return has_failed(failure) and answer[:_STATUS_BYTES] < _SERVER_ERROR <= failure[:_STATUS_BYTES]
 
 
 def excused(digests: bytes, *, lost: bool) -> bytes:

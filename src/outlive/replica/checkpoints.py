@@ -76,6 +76,8 @@ class Checkpoints:
         schedule: Schedule,
     ) -> None:
         self.on_taken: Callable[[Snapshot], None] = lambda snapshot: None
+        self.is_dying: Callable[[], bool] = lambda: False
+        """Whether the service has ended, or has replaced itself: then the state that it gave may be empty."""
         self._applier = applier
         self._agreement = applier.majority.agreement
         self._store = store
@@ -163,7 +165,7 @@ class Checkpoints:
             await asyncio.sleep(2 * limits.NEIGHBOUR_WATCH_SECONDS)
             while stretch == self._applier.stretch and self._agreement.confirmed < facts.base.index:
                 await asyncio.sleep(limits.SWEEP_SECONDS)  # what the majority may undo is never restored
-            if stretch != self._applier.stretch or self._halted:
+            if stretch != self._applier.stretch or self._halted or self.is_dying():
                 await asyncio.to_thread(writer.abandon)
                 return None
             manifest = Manifest(self._cluster, self._driver.name, facts, service, chunks)

@@ -60,7 +60,7 @@ async def missing_sign(host: str, port: int, ready: str) -> str:
     try:
         if not ready:
             return "" if await _hangs_up(reader, writer) else "it does nothing with a new connection"
-        status = await _status(reader, writer, join_address(host, port), ready)
+        status = await _status(reader, writer, join_address(host, port), f"GET {ready}")
         return "" if status.startswith("2") else f"GET {ready} is answered with {status or 'nothing'}"
     finally:
         writer.transport.abort()
@@ -79,31 +79,45 @@ async def _hangs_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) 
     return True
 
 
-async def _status(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, address: str, path: str) -> str:
-    """Return the status of the answer to a GET of `path`; empty if none comes in time."""
+async def _status(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, address: str, request: str) -> str:
+    """Return the status of the answer to a request, as in "GET /"; empty if none comes in time."""
     line = b""
     with contextlib.suppress(TimeoutError, ConnectionError, ValueError):  # the last for a line without an end
         async with asyncio.timeout(limits.SERVICE_SIGN_SECONDS_MAX):
-            writer.write(f"GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n".encode())
+            writer.write(f"{request} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n".encode())
             line = await reader.readline()
             while await reader.read(PIECE_BYTES):
                 continue  # a service that can't send all of its answer might complain in its log
     return line[9:12].decode("latin-1") if line.startswith(b"HTTP/1.") else ""
 
 
-async def lack(host: str, port: int, ready: str) -> str:
-    """Say what keeps a starting service from being up, empty if nothing does. Pauses before it says so."""
+async def lack(host: str, port: int, ready: str, *, must_react: bool = False) -> str:
+    """Say what keeps a starting service from being up, empty if nothing does. Pauses before it says so.
+
+    A master may listen long before it forks the workers, whose deaths would go unnoticed. So a service that holds state
+    in memory `must_react`: to a hang-up, or if it is silent by nature, to a request that means nothing.
+    """
     if not await listens(host, port):
         await asyncio.sleep(LOOK_SECONDS)
         return f"it does not listen on port {port}"
     try:
         missing = await missing_sign(host, port, ready)
+        if missing and must_react and not ready and await _answers_at_all(host, port):
+            return ""
     except OSError as error:
         missing = f"it can't be reached: {error}"
-    if missing and ready:
+    if missing and (ready or must_react):
         await asyncio.sleep(ASK_SECONDS)
         return missing
-    return ""  # it may be silent by nature; workers that it forked have had the time to be there
+    return ""
+
+
+async def _answers_at_all(host: str, port: int) -> bool:
+    reader, writer = await asyncio.open_connection(host, port)
+    try:
+        return bool(await _status(reader, writer, join_address(host, port), "OPTIONS *")) or reader.at_eof()
+    finally:
+        writer.transport.abort()
 
 
 async def gives_sign(host: str, port: int, path: str) -> bool:
@@ -116,7 +130,7 @@ async def gives_sign(host: str, port: int, path: str) -> bool:
     try:
         if not path:
             return await _hangs_up(reader, writer)
-        return bool(await _status(reader, writer, join_address(host, port), path))
+        return bool(await _status(reader, writer, join_address(host, port), f"GET {path}"))
     finally:
         writer.transport.abort()
 

@@ -85,6 +85,7 @@ class Recovery:
         """When that began."""
         applier.on_call_failed = self._failed.put_nowait
         self._majority.on_rebuild = self._on_difference
+        self._majority.agreement.keeps_each_answer = mode == "contract"
         self._majority.believes_503 = mode == "contract"  # such a service has told its last index, so it has loaded
 
     @property

@@ -82,7 +82,8 @@ class ChildService:
     """A service started by `command`; `before_exec` runs in the child and ties its life to ours.
 
     Args: `place` is where it runs, prepared before each start; `processes` are all that belong to it, or are left of an
-    earlier sidecar's; `ready` is a path, if any, that answers 2xx once the service is, within `start_seconds`.
+    earlier sidecar's; `ready` is a path, if any, that answers 2xx once the service is, within `start_seconds`. For
+    `must_react`, see `lack`.
     """
 
     def __init__(
@@ -95,6 +96,8 @@ class ChildService:
         processes: Processes,
         ready: str = "",
         start_seconds: float = limits.SERVICE_START_SECONDS_MAX,
+        *,
+        must_react: bool = False,
     ) -> None:
         self.pid: int | None = None
         self.restarts = 0
@@ -102,6 +105,7 @@ class ChildService:
         self._started_at: float | None = None
         self._backoff = limits.BACKOFF_SECONDS_MIN
         self._command = command
+        self._must_react = must_react
         self._env = {**env, MARK: processes.name}
         self._host, self._port = split_address(address)
         self._before_exec = before_exec
@@ -267,7 +271,7 @@ class ChildService:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._start_seconds):
                 while lacking and self._process.returncode is None:
-                    lacking = await lack(self._host, self._port, self._ready)
+                    lacking = await lack(self._host, self._port, self._ready, must_react=self._must_react)
                     if lacking and asyncio.get_running_loop().time() > look_at:
                         look_at = math.inf
                         await self._tell_if_elsewhere(attempt)

@@ -132,6 +132,7 @@ class Copy:
             self.transfer = transfer = Transfer(channel, store, ordering, lambda: applier.applied, world.rng)
             mesh.subscribe(Channel.STATE, transfer.on_message)
             self.checkpoints = Checkpoints(applier, store, driver, options.cluster, schedule)
+            self.checkpoints.is_dying = service.is_dying
             restorer = Restorer(store, driver, ordering, transfer.obtain)
             self.trimmer = Trimmer(ordering, store, lambda: applier.point, transfer.live)
             if stage is not None:

@@ -47,7 +47,11 @@ def rewritten(owner: type[Any], method: str, *lines: tuple[str, str], **names: A
 
 # --- updates ---------------------------------------------------------------------------------------------------------
 
+_WAIT = "await self._wait_for(reign, limits.REPROPOSE_SECONDS if taken else limits.TICK_SECONDS)"
+_MORE = "await self._more(limits.TICK_SECONDS)"
+"""Proposes again much sooner, which does no harm by itself."""
 REIGN = (
+    rewritten(Executor, "_count", (_WAIT, _MORE)),
     rewritten(Reign, "after", ("if entry.name.began != self.began:", "if False:")),
     Altered(world, {"HEALED_TICKS_MAX": 400}),  # whoever executes is stuck: to wait for a minute shows nothing more
 )
@@ -63,9 +67,6 @@ def _with_news(executor: Executor, update: Update) -> Update:
     return msgspec.structs.replace(update, changes=pack(unpack(update.changes) + news))
 
 
-_WAIT = "await self._wait_for(reign, limits.REPROPOSE_SECONDS if taken else limits.TICK_SECONDS)"
-_MORE = "await self._more(limits.TICK_SECONDS)"
-"""Proposes again much sooner, which does no harm by itself."""
 AGAIN = rewritten(
     Executor,
     "_count",

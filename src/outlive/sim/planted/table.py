@@ -206,7 +206,7 @@ PLANTED: Mapping[str, Planted] = {
     "nobody catches up": _paxos(cores.NeverCatchesUp, "the healed make progress"),
     "exception": _paxos(cores.Raises, "no exceptions"),
     # In replication by files: rules of its model, by the names that they have there.
-    "files: reign": _files(files.REIGN, _CHANGES, _PROMISES | _STUCK),
+    "files: reign": _files(files.REIGN, _CHANGES | {Fault.DUPLICATE: 0.5}, _PROMISES | _STUCK),
     "files: parent": _files(files.PARENT, _REPEATS, _PROMISES | _BROKEN_IMAGE),
     "files: parent-hash": _files(files.PARENT_HASH, _REPEATS, _PROMISES | _BROKEN_IMAGE),
     "files: again": _files(files.AGAIN, _CHANGES),
