@@ -84,7 +84,7 @@ def test_debug_shows_the_traceback(outlive: Outlive) -> None:
 def test_help_begins_with_what_it_is_and_an_example(outlive: Outlive) -> None:
     done = outlive("--help")
     assert done.code == 0
-    assert "outlive run --replicas 3 -- python app.py" in done.out
+    assert "outlive run --files data -- python app.py" in done.out
     shown = " ".join(outlive("run", "--help").out.replace("│", " ").split())
     assert "OUTLIVE_ADMIN_PORT, default 9000" in shown
 

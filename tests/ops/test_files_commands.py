@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import mmap
 import os
 import pty
 import signal
@@ -14,7 +15,7 @@ from pathlib import Path
 
 import pytest
 from tests.e2e.harness import Client, Cluster, Clusters, eventually
-from tests.e2e.test_files import COMMAND, NOTES, executing, read, write
+from tests.e2e.test_files import COMMAND, executing, read, write
 
 ADD = (
     "import sqlite3; sqlite3.connect('data/notes.db', isolation_level=None).execute('INSERT INTO notes VALUES (1,2,3)')"
@@ -89,21 +90,27 @@ def test_a_command_ends_with_its_caller(cluster: Cluster) -> None:
 
 
 def test_a_replica_that_ends_leaves_nothing_behind(cluster: Cluster) -> None:
-    """Not even what the kernel told nobody."""
+    """Not even what the kernel told nobody: the writer is no process of the service, and maps the file."""
+    assert write(cluster, "before")
+    assert outlive(cluster, "exec", "--", "sh", "-c", "printf soon >data/mapped").returncode == 0
     lost = cluster.replica(executing(cluster))
-    program = words(cluster, "exec", "--", *COMMAND[:-1], str(NOTES.with_name("mapped.py")))
     files = [cluster.data_dir / name / "data" / "files" / "image" / "mapped" for name in ("r1", "r2", "r3")]
-    with subprocess.Popen(program, stdin=subprocess.PIPE, stderr=subprocess.DEVNULL) as caller, ending(caller):
-        eventually(lambda: all(file.exists() and file.stat().st_size for file in files), 20, "all have the file")
-        assert caller.stdin is not None
-        caller.stdin.write(b"1")
-        caller.stdin.close()
-        eventually(lambda: all(file.with_name("written").exists() for file in files), 20, "it has written")
+    program = words(cluster, "exec", "--", "sh", "-c", "echo; sleep 100")
+    with (
+        (cluster.data_dir / lost.name / "work" / "mapped").open("r+b") as mapped,
+        mmap.mmap(mapped.fileno(), 0) as memory,
+        subprocess.Popen(program, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as caller,
+        ending(caller),
+    ):
+        assert caller.stdout is not None
+        caller.stdout.readline()
+        memory[:] = b"late"
+        assert write(cluster, "after")
         assert not any(b"late" in file.read_bytes() for file in files)
         assert lost.sidecar_pid is not None
         os.kill(lost.sidecar_pid, signal.SIGTERM)
         assert caller.wait(20) == 2
-    eventually(lambda: all(b"late" in file.read_bytes() for file in files), 20, "all have it")
+        eventually(lambda: all(b"late" in file.read_bytes() for file in files), 20, "all have it")
 
 
 def test_files_come_out_and_go_in(cluster: Cluster, tmp_path: Path) -> None:
