@@ -175,7 +175,7 @@ class Writer:
         path.mkdir()
 
     def _link(self, path: Path) -> None:
-        path.symlink_to(self._some())
+        path.symlink_to(os.path.relpath(self._some(), path.parent))
 
 
 @pytest.mark.parametrize("seed", range(30))
@@ -336,3 +336,11 @@ def test_a_file_that_was_opened_without_a_name_is_followed_once_it_has_one(make:
         file.write(b"later")
         pair.look()
         assert tree(pair.image.files) == tree(pair.root)
+
+
+def test_an_absolute_link_into_the_directory_leads_into_each_replicas_own(make: Make) -> None:
+    pair = make()
+    (pair.root / "releases" / "1").mkdir(parents=True)
+    (pair.root / "releases" / "current").symlink_to(pair.root / "releases" / "1")
+    pair.look()
+    assert (pair.image.files / "releases" / "current").resolve() == pair.image.files / "releases" / "1"

@@ -14,7 +14,7 @@ from tests.ordering.cluster import until
 
 from outlive import limits
 from outlive.files.gate import Gate, Guest, Passage
-from outlive.files.http_door import HttpDoor
+from outlive.files.http_door import CONTINUE, HttpDoor
 
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 POST = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\n1"
@@ -391,3 +391,12 @@ async def test_a_service_that_did_not_read_holds_up_no_client_of_the_next(http_h
     await served_by(http_house, ANSWER)
     async with asyncio.timeout(2):
         assert await ask(client, GET) == ANSWER
+
+
+async def test_a_slow_write_with_a_key_outlasts_the_idle_connection(http_house: House, client: Client) -> None:
+    await served_by(http_house, ANSWER)
+    assert await ask(client, GET) == ANSWER
+    head = b"POST / HTTP/1.1\r\nHost: a\r\nIdempotency-Key: k\r\nExpect: 100-continue\r\nContent-Length: 1\r\n\r\n"
+    assert await ask(client, head, len(CONTINUE)) == CONTINUE
+    await served_by(http_house, ANSWER)
+    assert await ask(client, b"1") == ANSWER

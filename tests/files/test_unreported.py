@@ -64,3 +64,15 @@ def test_a_writable_mapping_may_replace_a_read_only_one(make: Make) -> None:
         with mmap.mmap(file.fileno(), 0) as memory:
             memory[:] = b"two"
             assert_found(pair)
+
+
+def test_a_file_may_be_mapped_first_and_moved_in_later(make: Make, tmp_path: Path) -> None:
+    pair = make()
+    old_note(tmp_path)
+    with (tmp_path / "note").open("r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
+        memory[:] = b"two"
+        assert pair.capture.idle
+        (tmp_path / "note").rename(pair.root / "note")
+        assert_found(pair)
+        memory[:] = b"six"
+        assert_found(pair)

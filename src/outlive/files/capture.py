@@ -181,6 +181,8 @@ class Capture:
 
     def _add_unreported(self, changed: dict[Path, bool]) -> set[Path]:
         """Add what may have changed without an event. Return the suspects that nothing else has named."""
+        if any(renamed and path not in self._watch.closed for path, renamed in changed.items()):
+            self.unreported.reset()  # a file may have been mapped elsewhere, and then moved in
         was_mapped, self._mapped = self._mapped, self.unreported.mapped()
         unreported = was_mapped | self._mapped | (self._modified() - changed.keys())
         suspects, self.suspects = self.suspects, set()
@@ -262,7 +264,7 @@ class Capture:
     def _look_at(self, path: Path, found: _Found, sources: dict[int, Path]) -> Iterator[Change]:
         """Yield what makes the same of what the image has under this name, or has had under another."""
         if found.kind == stat.S_IFLNK:
-            target = os.readlink(os.path.join(self._root, path))
+            target = self._target(path)
             if not self._is(stat.S_IFLNK, path) or os.readlink(os.path.join(self._image, path)) != target:
                 yield Link(path, target)
         else:
@@ -282,6 +284,12 @@ class Capture:
             if source is not None and self._known[source].rights != found.rights:
                 yield Permit(path, found.rights)
         self._known[path] = found
+
+    def _target(self, link: Path) -> bytes:
+        """Return where a link leads. At another replica an absolute path would lead back into this one's files."""
+        target = os.readlink(place := os.path.join(self._root, link))
+        inside = (target + b"/").startswith(self._root + b"/")
+        return os.path.relpath(target, os.path.dirname(place)) if inside else target
 
     def _unchanged_bytes(self, path: Path, found: _Found) -> int:
         if found.is_shared:  # it may have been closed by another name

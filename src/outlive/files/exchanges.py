@@ -56,7 +56,7 @@ class Exchanges:
         self._held = b""
         """The start of a head. The rest may have a key, and some services execute half a head when it is cut off."""
         self._asked_again = 0
-        """So often since the last answer."""
+        """So often since the last answer. The first try of a request with a key counts too."""
         self._on_opaque = on_opaque
         self._requests = Messages(self._on_request, self._on_request_bytes, limits.HEAD_BYTES_MAX)
         self._answers = Messages(self._on_answer, self._on_answer_bytes, limits.RESPONSE_HEAD_BYTES_MAX)

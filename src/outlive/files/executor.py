@@ -267,7 +267,10 @@ class Executor:
             return changes, len(notes)
 
     async def _count(self, reign: Reign, changes: Iterable[Change], *, small: bool = False) -> Reign:
-        """Return what holds once these changes have counted. If another replica comes to lead, they never do."""
+        """Return what holds once these changes have counted.
+
+        If another replica comes to lead they never do, and `_execute` cancels this.
+        """
         entry = None
         entries = entries_for(Name(reign.began, next(self._numbers)), reign.last, changes)
         while not isinstance(entry, Update):

@@ -53,7 +53,7 @@ class HttpDoor(asyncio.Protocol):
         """Says whether nothing new can be written: then a request that may change something is refused."""
         self._service: Client | None = None
         """This client's connection to whoever executes the service."""
-        self.stand_in: StandIn | None = None
+        self.proxy: ClientProxy | None = None
         """What that connection takes for the client."""
         self._finding: asyncio.Task[None] | None = None
         self._unread = False
@@ -101,7 +101,8 @@ class HttpDoor(asyncio.Protocol):
         if request.copy is None:
             self._refuse(TOO_LARGE)
         elif data:
-            self.lose_service(orderly=True)  # as if another had been asked before
+            self._drop_connection()
+            self._send_awaited()
         elif request.expects:
             request.expects = False
             self._client.write(CONTINUE)
@@ -118,10 +119,10 @@ class HttpDoor(asyncio.Protocol):
             self._finding = asyncio.get_running_loop().create_task(self._find())
 
     async def _find(self) -> None:
-        self.stand_in = stand_in = StandIn(self)
+        self.proxy = proxy = ClientProxy(self)
         try:
             async with asyncio.timeout(limits.LEADERLESS_SECONDS_MAX):
-                while (service := await self._connect(cast("asyncio.Transport", stand_in))) is None:
+                while (service := await self._connect(cast("asyncio.Transport", proxy))) is None:
                     await asyncio.sleep(limits.TICK_SECONDS)
         except TimeoutError:
             self._refuse(UNKNOWN if self._exchanges.uncertain else NOBODY)
@@ -162,7 +163,7 @@ class HttpDoor(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         """The client is gone."""
         self.on_gone(self)
-        self.stand_in = None
+        self.proxy = None
         if self._finding is not None:
             self._finding.cancel()
         if self._service is not None:
@@ -199,21 +200,26 @@ class HttpDoor(asyncio.Protocol):
 
     def lose_service(self, *, orderly: bool) -> None:
         """The connection to the service has ended; `orderly` if it may have been the service that ended it."""
-        service, self._service, self.stand_in = self._service, None, None
-        if service is not None:
-            service.lose()
-        self._client.resume_reading()  # that service may not have read
+        self._drop_connection()
         exchanges = self._exchanges
         if exchanges.opaque and orderly:
             end(self._client)
         elif exchanges.opaque or exchanges.answering:
             reset(self._client)  # or it would pass for a whole answer
+        elif exchanges.keyed is not None and not exchanges.keyed.whole:
+            return  # it is still being collected, and nobody has got any of it
         elif exchanges.awaited:
-            self._send_again()
+            self._send_awaited()
         elif exchanges.asking:
             self._finish()  # the rest of it is nobody's
 
-    def _send_again(self) -> None:
+    def _drop_connection(self) -> None:
+        service, self._service, self.proxy = self._service, None, None
+        if service is not None:
+            service.lose()
+        self._client.resume_reading()  # that service may not have read
+
+    def _send_awaited(self) -> None:
         unanswered = self._exchanges.ask_again()
         if unanswered is None:
             self._refuse(UNKNOWN)
@@ -243,14 +249,14 @@ class HttpDoor(asyncio.Protocol):
         if self._exchanges.idle:
             self._client.close()
             return
-        self._finished, self.stand_in = True, None
+        self._finished, self.proxy = True, None
         with contextlib.suppress(OSError):  # the client has just gone
             self._client.write_eof()
         self._client.resume_reading()
         asyncio.get_running_loop().call_later(limits.LINGER_SECONDS, end, self._client)
 
 
-class StandIn:
+class ClientProxy:
     """Takes the place of the client's transport for one connection to the service, which may end before its own."""
 
     def __init__(self, door: HttpDoor) -> None:
@@ -258,7 +264,7 @@ class StandIn:
 
     @property
     def _in_use(self) -> bool:
-        return self._door.stand_in is self
+        return self._door.proxy is self
 
     def is_closing(self) -> bool:
         """Say whether the client is gone, or has another connection to the service."""

@@ -31,7 +31,7 @@ from outlive.types import NO_BASE, Base, Index, Membership, Slot
 T = TypeVar("T")
 
 
-class Place(msgspec.Struct, frozen=True, array_like=True):
+class Position(msgspec.Struct, frozen=True, array_like=True):
     """A place in the log, and what held there."""
 
     base: Base
@@ -57,7 +57,7 @@ class Mirror:
         self._ordering = ordering
         self._directory = directory
         self._parts = directory / "parts"
-        self._origin = Place(NO_BASE, founders)
+        self._origin = Position(NO_BASE, founders)
         self._delivered = asyncio.Event()
         """Set when the log may hold more than was applied."""
         self.changing = asyncio.Lock()
@@ -97,7 +97,9 @@ class Mirror:
         """Store the present place, once the disk has all up to it."""
         if self.reign.parts or self.point == self.stored.base.slot:
             return  # parts that came before the place would be missing after a start
-        place = Place(self._ordering.base_at(self.point), self._membership, self.reign, self.log_bytes, self.next_cut)
+        place = Position(
+            self._ordering.base_at(self.point), self._membership, self.reign, self.log_bytes, self.next_cut
+        )
         await asyncio.to_thread(self._store, place)
         self.stored = place
         await asyncio.to_thread(self.image.forget, place.base.index)
@@ -119,7 +121,7 @@ class Mirror:
         self._directory.rename(self.old)
         fsync_path(self._directory.parent)
 
-    def _store(self, place: Place) -> None:
+    def _store(self, place: Position) -> None:
         self.image.settle()
         replace_file(self._directory / "place", msgspec.msgpack.encode(place))
 
@@ -183,9 +185,9 @@ async def in_thread(do: Callable[..., T], *what: object) -> T:
         await doing
 
 
-def _load(file: Path) -> Place | None:
+def _load(file: Path) -> Position | None:
     try:
-        return msgspec.msgpack.decode(file.read_bytes(), type=Place)
+        return msgspec.msgpack.decode(file.read_bytes(), type=Position)
     except FileNotFoundError:
         return None
     except msgspec.MsgspecError as error:

@@ -45,7 +45,11 @@ class Unreported:
         found = self._ours({os.fsencode(one.name) for one in descriptors(self._pids())})
         self.open |= found
         self.open -= before - found
-        self._plain = {}  # a mapping may have replaced another of the same size
+        self.reset()  # a mapping may have replaced another of the same size
+
+    def reset(self) -> None:
+        """Have the next call of `mapped` skip no process."""
+        self._plain = {}
 
     def _ours(self, names: Iterable[bytes]) -> set[Path]:
         """Return which of our files these names may mean. The service can have another path for the directory."""

@@ -100,7 +100,7 @@ class ByRequests:
             "applied": copy.applier.applied,
             "confirmed": copy.majority.agreement.confirmed,
             "digest": copy.applier.digest.hex() if complete else None,
-            "log_kept": copy.drill is not None and copy.drill.ended_badly,
+            "log_kept": copy.doubts_snapshots,
             "lag": copy.recovery.lag,
             "state_mode": self._config.state,
             "app_pid": copy.service.pid,

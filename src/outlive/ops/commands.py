@@ -131,7 +131,7 @@ def outlive_command(
 @app.command(context_settings={"allow_interspersed_args": False}, epilog="Example: outlive run -- python app.py")
 def run(
     command: Annotated[
-        list[str] | None, typer.Argument(help="The service, after --; {port} and {dir} become its port and directory.")
+        list[str] | None, typer.Argument(help="The service, after --; {port}, {files} and {dir} are filled in.")
     ] = None,
     replicas: Annotated[int | None, setting("replicas", "Copies of the service.", "Cluster")] = None,
     port: Annotated[int | None, setting("port", "Shared port for clients; replica i also has port+i.", "Ports")] = None,

@@ -63,6 +63,8 @@ class ClusterInfo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Of the service: the one that ran last, and others of which the user said that they do the same with the log."""
     files: str = ""
     """Which directory the replicas have the files of, as seen from the project, if they are replicated."""
+    snapshots_doubted: bool = False
+    """A restore, or a drill, failed in the last run."""
 
 
 class RunDirectory:
@@ -175,6 +177,11 @@ class RunDirectory:
 
     def _close_log(self, cluster: ClusterInfo, change: str) -> None:
         """Leave only snapshots of what another version was asked; all as it was is kept beside them."""
+        if cluster.snapshots_doubted:
+            raise IdentityRefused(
+                f"{change}, and in the last run the service did not take its snapshots back - {self.path}",
+                "if the new version answers old requests alike, add --keep-log; `outlive logs` says what failed",
+            )
         replicas = self._stopped(cluster)
         if requests := requests_at_stake(replicas):
             raise IdentityRefused(

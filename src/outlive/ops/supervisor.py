@@ -257,9 +257,7 @@ class Supervisor:
                 self._display.update(self.rows())
                 if not self._stop.is_set():
                     await self._clients.look(ready=any(row["state"] == "ready" for row in self.rows()))
-                if not self._cluster.founded and self._heard.keys() >= self.children.keys():
-                    self._cluster = msgspec.structs.replace(self._cluster, founded=True)
-                    self._directory.remember(self._cluster)
+                self._record_news()
                 for then in waiting:
                     then()
                 with contextlib.suppress(TimeoutError):
@@ -267,6 +265,18 @@ class Supervisor:
                         await self._asked.wait()
         finally:
             pool.shutdown(wait=False, cancel_futures=True)
+
+    def _record_news(self) -> None:
+        """Write down what the next run has to know."""
+        rows, before = self.rows(), self._cluster
+        founded = before.founded or self._heard.keys() >= self.children.keys()
+        all_ready = all(row["state"] == "ready" for row in rows)  # only then has each had its restore
+        doubted = any(row.get("log_kept") for row in rows) or (before.snapshots_doubted and not all_ready)
+        now = msgspec.structs.replace(before, founded=founded, snapshots_doubted=doubted)
+        if now != before:
+            with contextlib.suppress(OSError):  # a full disk must not end the run; the next poll tries again
+                self._directory.remember(now)
+                self._cluster = now
 
     async def _ask(self, pool: ThreadPoolExecutor, child: Child) -> None:
         name = child.name

@@ -120,7 +120,9 @@ def troubles(rows: Sequence[Row]) -> list[str]:
         f"{row['name']} can't go on: command {row['undecided']} is undecided" for row in rows if row.get("undecided")
     ]
     if kept := ", ".join(row["name"] for row in rows if row.get("log_kept")):
-        lines.append(f"a restore drill failed at {kept}, so the log is kept: see `outlive logs` before you deploy")
+        lines.append(
+            f"a restore or its drill failed at {kept}, so the log is kept: see `outlive logs` before you deploy"
+        )
     count = max((row.get("dead_letters") or 0 for row in rows), default=0)
     return [*lines, f"dead letters: {count}, see `outlive deadletter list`"] if count else lines
 

@@ -56,6 +56,7 @@ from outlive.types import Index, ReplicaId
 
 log = structlog.get_logger(room="replica")
 
+LEFT_OUT = "a command that failed at most copies is left out here: what it changed before it failed is missing"
 OTHER_LOG = "disks were set back: compare the copies by hand, then let those that are wrong rejoin as new members"
 
 
@@ -453,7 +454,9 @@ class Agreement:
         if self._differs_at and difference.at >= self._differs_at:
             return
         self._differs_at = difference.at
-        if self._leaves_out(difference) and self.executed < self.agreed:
+        if left_out := self._leaves_out(difference):
+            log.warning(LEFT_OUT, index=difference.at, hint="have the service change nothing in a request that fails")
+        if left_out and self.executed < self.agreed:
             self._looking_on = difference, self.agreed
             self.on_wrong_past(difference.at)  # the sidecar may die before the rebuild
         else:

@@ -53,10 +53,10 @@ OUTCOME_FORGOTTEN = problem(
 
 
 FAILED_BEFORE = problem(
-    503,
+    502,
     "failed_before",
     "The request failed when it was first executed",
-    "send it with a new key",
+    "it may have had an effect before it failed; to try again, use a new key",
 )
 
 

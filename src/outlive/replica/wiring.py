@@ -120,7 +120,7 @@ class Copy:
         self.checkpoints: Checkpoints | None = None
         self.transfer: Transfer | None = None
         self.drill: Drill | None = None
-        restorer = None
+        self._restorer: Restorer | None = None
         if saving is None:
             mesh.subscribe(Channel.STATE, lambda sender, payload: None)  # a peer's settings may differ
             self.trimmer = Trimmer(ordering, None, lambda: applier.point, dict)
@@ -133,7 +133,7 @@ class Copy:
             mesh.subscribe(Channel.STATE, transfer.on_message)
             self.checkpoints = Checkpoints(applier, store, driver, options.cluster, schedule)
             self.checkpoints.is_dying = service.is_dying
-            restorer = Restorer(store, driver, ordering, transfer.obtain)
+            self._restorer = Restorer(store, driver, ordering, transfer.obtain)
             self.trimmer = Trimmer(ordering, store, lambda: applier.point, transfer.live)
             if stage is not None:
                 self.drill = Drill(store, transfer, ordering, options.me, lambda: self.recovery.ready, stage)
@@ -141,7 +141,7 @@ class Copy:
                 self.drill.on_parted = lambda parted: majority.disown(
                     parted.last, b"", f"{parted.where} of its state ({parted.cause})", equal_until=parted.equal_until
                 )
-        self.recovery = Recovery(options.state, service, ordering, applier, self.lane, self.pool, restorer)
+        self.recovery = Recovery(options.state, service, ordering, applier, self.lane, self.pool, self._restorer)
         majority.believes_503 |= bool(options.ready)  # such a service has said that it has loaded
         self._single_use = options.answers / "single-use"
         self.lane.single_use = self._single_use.exists()
@@ -154,6 +154,11 @@ class Copy:
             self.transfer.on_overtaken = self.recovery.starter.begin_again
         reads = Reads(ordering, applier, self.pool, self.passes, exclusive=options.state == "contract")
         self.desk = AnswerDesk(ordering, applier, reads, self.tunnels, self.recovery, world, observe)
+
+    @property
+    def doubts_snapshots(self) -> bool:
+        """Whether the last restore failed, or the last drill."""
+        return bool((self._restorer and self._restorer.failure) or (self.drill and self.drill.ended_badly))
 
     def duties(self) -> list[Coroutine[Any, Any, None]]:
         """Return what goes on until the end."""
