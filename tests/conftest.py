@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-SLOW = ("services",)
+SLOW = ("services", "machines", "kubernetes")
 """Directories whose tests are all slow."""
 
 

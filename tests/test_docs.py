@@ -17,6 +17,7 @@ from tests.replica.parts import MemoryOrdering
 from outlive import errors
 from outlive.config import (
     AppConfig,
+    HostConfig,
     HttpConfig,
     RouteConfig,
     RunConfig,
@@ -113,7 +114,7 @@ def test_every_problem_is_in_the_table_of_its_door() -> None:
     assert told == problems()
 
 
-SHAPES = [RunConfig, SnapshotConfig, RouteConfig, HttpConfig, SidecarConfig, AppConfig, TlsConfig]
+SHAPES = [RunConfig, SnapshotConfig, RouteConfig, HttpConfig, HostConfig, SidecarConfig, AppConfig, TlsConfig]
 
 
 @pytest.mark.parametrize("shape", SHAPES)

@@ -20,7 +20,7 @@ FILE_LINES_MAX = 600
 FUNCTION_LINES_MAX = 70
 PURE = ("consensus", "errors", "limits", "protocols", "records", "types", "wire")
 VAGUE_NAMES = {"common", "helpers", "manager", "misc", "util", "utils"}
-PLACES = ("src", "tests", "bench", "apps", "docs", "requirements", ".ci")
+PLACES = ("src", "tests", "bench", "apps", "docs", "requirements", ".ci", "charts", "deploy")
 TEXT = {".js", ".lua", ".md", ".py", ".svg", ".toml", ".txt"}
 MADE = {".venv", "node_modules", "dist"}
 """Directories that programs fill."""
@@ -36,6 +36,15 @@ TESTED_ELSEWHERE = {
     "files/executor.py": "one replica of a service, with all that belongs to it: tests/files/test_copy.py",
     "ops/by_files.py": "one replica as a sidecar has it: tests/e2e/test_files.py",
     "ops/by_requests.py": "one copy as a sidecar has it: every test in tests/e2e",
+    "ops/checks.py": "what `outlive doctor` prints: tests/ops/test_health_commands.py",
+    "ops/hosts/archives.py": "servers are set up from them in tests/machines",
+    "ops/hosts/joining.py": "real hosts join in tests/ops/hosts/test_serve.py",
+    "ops/hosts/kubernetes.py": "meets the real API in tests/kubernetes",
+    "ops/hosts/others.py": "real hosts ask and check each other in tests/machines",
+    "ops/hosts/pages.py": "asked by tests/ops/hosts/test_serve.py, by keepalived and by kubelets",
+    "ops/hosts/pods.py": "real pods are lost and scaled in tests/kubernetes",
+    "ops/hosts/redirect.py": "needs a network of its own: tests/machines",
+    "ops/hosts/settings.py": "each refusal is met as a user meets it: tests/ops/hosts",
     "ops/way.py": "what those two have in common: a contract",
     "ops/child.py": "lives through tests/ops/test_supervisor.py, and has no life without a supervisor",
     "ops/commands.py": "each verb is run by tests/ops/test_cli.py, as a user runs it",

@@ -25,6 +25,7 @@ import msgspec
 from msgspec import Meta, Struct, field
 
 from outlive import limits
+from outlive.addresses import join_address
 from outlive.errors import Misuse
 from outlive.replica.answers import NOISE
 from outlive.strict_toml import Check, Sourced, defaults, nested, suggest
@@ -165,6 +166,10 @@ class FilesConfig(Struct, frozen=True, forbid_unknown_fields=True):
     """The user's directory: in a command, paths into it lead into the replica's own place."""
     shown: str = ""
     """Where the service runs, and finds `work`, if that is the whole project; else empty."""
+    link: str = ""
+    """The link to `work` in the service's copy of the project."""
+    mounted: str = ""
+    """Where somebody else has mounted `work` for the service."""
     protocol: Protocol = "http"
     """What clients speak. With http they keep their connection when another replica takes over."""
     own_is_shared: bool = False
@@ -189,6 +194,10 @@ class SidecarConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     shared: Address | None = None
     """Front shared by all replicas of this machine with SO_REUSEPORT; joined only while ready."""
     admin: Address
+    listen: str = ""
+    """The interface for peers and the gate, if the host in their addresses can't be bound."""
+    ip: str = ""
+    """Told to peers in place of this replica's name, which may lead to an old address for a while."""
     storage: Storage = "sync"
     state: State = "volatile"
     app: AppConfig
@@ -208,6 +217,36 @@ class SidecarConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     """Fields left out when the copies' answers are compared; the same at all replicas."""
     request_seconds: Seconds = limits.REQUEST_SECONDS_MAX
     loop: Loop = "auto"
+
+
+class HostConfig(Struct, frozen=True, forbid_unknown_fields=True):
+    """For `outlive serve`: one replica on a server, in a container or in a pod."""
+
+    cluster: Annotated[str, Meta(max_length=100, description="a name of up to 100 characters")] = ""
+    name: str = ""
+    """The name or address by which the others reach this host."""
+    hosts: Words = []
+    """All hosts, in the same order everywhere."""
+    listen: str = "0.0.0.0"
+    ip: str = ""
+    peer_port: Port = 7100
+    tls: str = ""
+    """A directory with ca.pem, replica.pem and replica.key."""
+    insecure: bool = False
+    mounted: str = ""
+    """Where the working copy is mounted for the service."""
+    version: str = ""
+    """Names the service's code where that is not in the working directory, as an image's tag does."""
+    keep_log: bool = False
+    """Let a changed service execute the old log."""
+    stateful_set: str = ""
+    """Its pods are the hosts."""
+    lost_after: Seconds = 60.0
+
+    @property
+    def gate_port(self) -> int:
+        """Where the other hosts bring their clients."""
+        return self.peer_port + 1
 
 
 class RunConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -249,6 +288,7 @@ class RunConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     snapshot: SnapshotConfig = SnapshotConfig()
     http: HttpConfig = HttpConfig()
     routes: list[RouteConfig] = []
+    host: HostConfig = HostConfig()
 
 
 class Settings(NamedTuple):
@@ -361,6 +401,12 @@ def shared_queue() -> socket.socket | None:
     return socket.socket(fileno=int(text))
 
 
+def kubernetes_address() -> str:
+    """Where a pod finds the API of Kubernetes."""
+    host = os.environ.get("KUBERNETES_SERVICE_HOST", "kubernetes.default.svc")
+    return join_address(host, int(os.environ.get("KUBERNETES_SERVICE_PORT", "443")))
+
+
 def child_environment(extra: Mapping[str, str]) -> dict[str, str]:
     """Our environment with `extra` on top, for a child process."""
     return {**os.environ, **extra}
@@ -419,7 +465,7 @@ def _environment_layer(check: Check, known: Iterable[str]) -> tuple[dict[str, So
 
 def _overlapping_ports(found: Mapping[str, Sourced]) -> list[str]:
     """Front, admin and service each take their base port and one more per replica; these spans must not meet."""
-    replicas = found["replicas"].value
+    replicas = 0 if found["host.name"].value else found["replicas"].value
     spans = sorted((found[key].value, key) for key in ("app_port", "port", "admin_port") if found[key].value)
     return [
         f"{low_key} {low} to {low + replicas} meets {high_key} {high} to {high + replicas}"

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 
@@ -48,6 +50,43 @@ def remove_tree(path: Path) -> None:
                 if not os.path.islink(directory):
                     os.chmod(directory, 0o700)
         shutil.rmtree(path)
+
+
+def empty_directory(path: Path) -> None:
+    """Leave an empty directory. One that is there stays the same one, since it may be mounted. Raises OSError."""
+    if path.is_symlink():
+        path.unlink()  # what it leads to is not ours
+    path.mkdir(exist_ok=True)
+    path.chmod(0o700)
+    for entry in path.iterdir():
+        if entry.is_dir() and not entry.is_symlink():
+            remove_tree(entry)
+        else:
+            entry.unlink()
+
+
+def copy_tree(source: Path, to: Path) -> None:
+    """Copy a directory with its owners, rights and links; `to` may be there already. Raises OSError.
+
+    A process does it: thousands of files copied by a thread of ours would hold up the event loop.
+    """
+    _run("cp", "--archive", "--reflink=auto", "--no-target-directory", source, to)
+
+
+def sync_file_system(path: Path) -> None:
+    """Make everything durable that is on the same file system. Raises OSError."""
+    _run("sync", "--file-system", path)
+
+
+def program(name: str) -> str:
+    """Return the program beside our Python, if there is one: a service's image may have none, or BusyBox's."""
+    return shutil.which(name, path=os.path.dirname(sys.executable)) or name
+
+
+def _run(name: str, *words: str | Path) -> None:
+    done = subprocess.run([program(name), *words], capture_output=True, text=True, errors="replace", check=False)
+    if done.returncode:
+        raise ChildProcessError(done.stderr.partition("\n")[0])
 
 
 def fsync_path(path: Path) -> None:

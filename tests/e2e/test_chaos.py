@@ -198,7 +198,7 @@ def amounts(history: Sequence[Operation]) -> int:
 def test_chaos(counter: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     def say(line: str) -> None:
         with capsys.disabled():
-            print(line)  # noqa: T201 - the seed and what was hit are to be seen, also when all went well
+            print(line)
 
     seed = int(os.environ.get("OUTLIVE_TEST_SEED") or random.randrange(2**32))
     say(f"\nOUTLIVE_TEST_SEED={seed}")

@@ -226,7 +226,7 @@ def main() -> None:
     record |= circumstances()
     end = time.monotonic() + given.seconds
     for name in given.stages or STAGES:
-        torture(name, record, end, lambda line: print(line, file=sys.stderr, flush=True))  # noqa: T201 - a command
+        torture(name, record, end, lambda line: print(line, file=sys.stderr, flush=True))
 
 
 if __name__ == "__main__":

@@ -175,7 +175,7 @@ class Writer:
         path.mkdir()
 
     def _link(self, path: Path) -> None:
-        path.symlink_to(os.path.relpath(self._some(), path.parent))
+        path.symlink_to(self._some().relative_to(self._root))
 
 
 @pytest.mark.parametrize("seed", range(30))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import sys
 from collections import defaultdict
 from pathlib import Path
@@ -173,3 +174,36 @@ async def test_equal_files_raise_no_alarm(trio: Trio, monkeypatch: pytest.Monkey
             await trio.start(lost)
         await until(lambda: all(len(replicas) == 3 for replicas in last_compared(trio)))
     assert not [line for line in logs if line["log_level"] == "error"]
+
+
+async def test_a_damaged_image_is_not_executed(trio: Trio) -> None:
+    """SQLite would drop all after the damage, and the others would follow. Of two, nobody can tell who is right."""
+    await trio.start()
+    await trio.ask("POST", "one")
+    lost = trio.executing()
+    broken = next(me for me in trio.lives if me != lost)
+    await until(lambda: len({life.copy.mirror.reign for life in trio.lives.values()}) == 1)
+    flip(trio.lives[broken].copy.mirror.image.files / "notes.db-wal", 100)
+    with capture_logs() as logs:
+        await trio.stop(lost)
+        await until(lambda: sum(line.get("first") == "notes.db-wal" for line in logs) >= 4)
+    assert not any(life.executes for life in trio.lives.values())
+    await trio.start(lost)
+    await until(trio.lives[broken].running.done, 30)
+    with pytest.raises(StorageBroken, match=r"from notes\.db-wal on"):
+        await trio.stop(broken)
+    assert await trio.ask("GET") == ["one"]
+
+
+async def test_an_image_that_is_gone_is_made_again(trio: Trio) -> None:
+    await trio.start()
+    await trio.ask("POST", "one")
+    me, sound = (me for me, life in trio.lives.items() if not life.executes)
+    mirror = trio.lives[me].copy.mirror
+    await until(lambda: mirror.reign == trio.lives[trio.executing()].copy.mirror.reign)
+    await mirror.store()
+    await trio.stop(me)
+    shutil.rmtree(mirror.image.files)
+    await trio.start(me)
+    await until(lambda: trio.lives[me].copy.mirror.reign == trio.lives[sound].copy.mirror.reign)
+    assert tree(mirror.image.files) == tree(trio.lives[sound].copy.mirror.image.files)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import mmap
 import os
 import pty
@@ -16,6 +17,7 @@ from pathlib import Path
 import pytest
 from tests.e2e.harness import Client, Cluster, Clusters, eventually
 from tests.e2e.test_files import COMMAND, executing, read, write
+from tests.free_ports import free_port
 
 ADD = (
     "import sqlite3; sqlite3.connect('data/notes.db', isolation_level=None).execute('INSERT INTO notes VALUES (1,2,3)')"
@@ -133,3 +135,28 @@ def test_files_come_out_and_go_in(cluster: Cluster, tmp_path: Path) -> None:
     assert write(cluster, "newer")
     with closing(sqlite3.connect(f"{out}.before/notes.db")) as database:
         assert ("old",) in database.execute("SELECT text FROM notes").fetchall()
+
+
+def test_nothing_is_answered_once_the_link_to_the_files_was_replaced(cluster: Cluster) -> None:
+    assert write(cluster, "kept")
+    assert outlive(cluster, "exec", "--", "sh", "-c", "rm data; mkdir data; echo lost >data/note").returncode == 2
+    eventually(lambda: "the service has replaced data" in cluster.log(), 10, "it is named")
+    assert "kept" in eventually(lambda: read(cluster), 30, "the service is back")
+
+
+def test_a_service_that_outlived_its_run_is_ended_by_the_next(tmp_path: Path) -> None:
+    (tmp_path / "project" / "data").mkdir(parents=True)
+    started, wrapped = Clusters(tmp_path), ("sh", "-c", '"$@"; true', "sh", *COMMAND)
+    options = ("--files", "data", "--replicas", "1", "--app-port", str(free_port() - 1))
+    try:
+        first = started.start(wrapped, *options, project=tmp_path / "project")
+        assert write(first, "one")
+        pids = (first.process.pid, first.replica("r1").sidecar_pid)
+        for number, pid in itertools.product((signal.SIGSTOP, signal.SIGKILL), filter(None, pids)):
+            os.kill(pid, number)
+        first.process.wait()
+        second = started.start(wrapped, *options, project=tmp_path / "project")
+        assert outlive(second, "kill", "leader", "--app").stderr == "r1: kill app\n"
+        assert eventually(lambda: read(second), 30, "the service is back") == ["one"]
+    finally:
+        started.stop()

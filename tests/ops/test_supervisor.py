@@ -17,10 +17,11 @@ from tests.ops.running import SERVICE, START_SECONDS_MAX, Running, all_in
 from outlive.config import RouteConfig, RunConfig, SnapshotConfig, load_sidecar
 from outlive.errors import Misuse
 from outlive.ops import ports, supervisor
+from outlive.ops.layout import refuse_missing_program
 from outlive.ops.procs import HOME
 from outlive.ops.project import Project
 from outlive.ops.rundir import ClusterInfo, RunDirectory
-from outlive.ops.supervisor import refuse_missing_program, sidecar_configs
+from outlive.ops.supervisor import sidecar_configs
 from outlive.strict_toml import dump
 
 

@@ -20,25 +20,27 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def test_a_majority_that_is_gone_is_noticed_and_its_return_too() -> None:
     ordering = MemoryOrdering()
-    turns: list[bool] = []
+    turns: list[bool | None] = []
     majority = QuorumWatch(ordering, lambda: turns.append(majority.there))
     watching = asyncio.create_task(majority.run())
     with capture_logs() as logs:
-        assert majority.there
+        assert not majority.there, "nobody has answered yet"
+        await until(lambda: majority.there)
         ordering.quorum = False
         await until(lambda: not majority.there)
         assert len(ordering.barriers_waiting) == 1, "it waits for one answer, however long that takes"
         ordering.quorum = True
         ordering.answer_barriers()
         await until(lambda: majority.there)
-    assert turns == [False, True]
+    assert turns == [True, False, True]
     assert [entry["event"] for entry in logs] == ["no majority answers", "a majority answers again"]
     watching.cancel()
 
 
 async def test_an_election_is_no_end_of_the_majority() -> None:
     ordering = MemoryOrdering()
-    majority = QuorumWatch(ordering, lambda: pytest.fail("readiness must not flap"))
+    turns: list[bool | None] = []
+    majority = QuorumWatch(ordering, lambda: turns.append(majority.there))
     watching = asyncio.create_task(majority.run())
     for _ in range(5):
         ordering.quorum = False
@@ -46,5 +48,5 @@ async def test_an_election_is_no_end_of_the_majority() -> None:
         await asyncio.sleep(limits.MAJORITY_SECONDS_MAX / 5)
         ordering.quorum = True
         ordering.answer_barriers()
-    assert majority.there
+    assert turns == [True], "readiness must not flap"
     watching.cancel()

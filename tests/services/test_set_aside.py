@@ -37,7 +37,7 @@ def test_it_costs_the_others_one_gap(
         usual_seconds = longest(load.gaps()[before + len(gaps) :])
     extra_seconds = longest(gaps) - usual_seconds - call_seconds
     with capsys.disabled():
-        print(  # noqa: T201 - what it cost is to be seen
+        print(
             f"\n{path}: {len(gaps)} gap, {longest(gaps):.1f} s = start {start_seconds:.1f}"
             f" + replay {usual_seconds - start_seconds:.1f} + call {call_seconds:.1f} + rest {extra_seconds:.1f}"
         )

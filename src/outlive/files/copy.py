@@ -78,20 +78,21 @@ class FilesCopy:
             remove_tree(options.data / DIRECTORY_NAME)  # it may hold the image that was discarded
         store = SnapshotStore(options.data / DIRECTORY_NAME, options.cluster, asyncio.get_running_loop().time)
         channel = MeshChannel(mesh, Channel.STATE)
-        self._transfer = Transfer(channel, store, ordering, lambda: reach(mirror, ordering), rng)
-        mesh.subscribe(Channel.STATE, self._transfer.on_message)
+        self.transfer = Transfer(channel, store, ordering, lambda: reach(mirror, ordering), rng)
+        mesh.subscribe(Channel.STATE, self.transfer.on_message)
         mesh.subscribe(Channel.ANSWERS, self._first.on_message)
         self._catch_up = CatchUp(
-            options.cluster, ordering, mirror, store, self._transfer, lambda: self.executor.gate is not None
+            options.cluster, ordering, mirror, store, self.transfer, lambda: self.executor.gate is not None
         )
         self._comparison = Comparison(options.me, ordering, mirror, lambda: self.executor.gate is not None)
+        self.executor.confirm_image = self._comparison.confirm
         self._options = options
         self._passage = NOWHERE
         """To the gate of whoever executes the service, and that gate's address."""
 
     async def run(self) -> None:
         """Execute the service when it is this replica's turn, and keep the image; ends by being cancelled."""
-        parts = (self.mirror, self.executor, self._transfer, self._catch_up, self._comparison)
+        parts = (self.mirror, self.executor, self.transfer, self._catch_up, self._comparison)
         tasks = [asyncio.create_task(part.run()) for part in parts]
         tasks.append(asyncio.create_task(self._first.check()))
         try:
@@ -111,7 +112,7 @@ class FilesCopy:
     def _no_room(self) -> bool:
         """Say whether so many disks are all but full that the others are no majority."""
         voters = self._ordering.membership.voters
-        full = self._transfer.full() | (set() if self._ordering.writable else {self._options.me})
+        full = self.transfer.full() | (set() if self._ordering.writable else {self._options.me})
         return 2 * len(full.intersection(voters)) >= len(voters)
 
     def _follow_lead(self) -> None:

@@ -73,6 +73,8 @@ class Compare(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
     path: Path
     at: int
+    whole: bool = False
+    """All of the image instead."""
 
 
 class Sums(msgspec.Struct, frozen=True, array_like=True, tag=4):

@@ -12,16 +12,15 @@ import contextlib
 import itertools
 import os
 import secrets
-import subprocess
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
 import structlog
 
 from outlive import limits
-from outlive.durable import remove_tree
+from outlive.durable import copy_tree, empty_directory
 from outlive.errors import Misuse, StorageBroken
 from outlive.files.capture import Capture
 from outlive.files.changes import Change, Keyed, Unread, is_small
@@ -62,6 +61,14 @@ class Places(NamedTuple):
     """Where other replicas bring its clients, "host:port"."""
     shown: Path | None = None
     """Where the service finds the working copy, if it has another path for it."""
+    link: Path | None = None
+    """By which the service reaches the working copy from its own directory."""
+
+    def check_link(self) -> None:
+        """Raise StorageBroken if the service has put something else there: nothing in that would be replicated."""
+        if self.link and not (os.path.islink(self.link) and os.readlink(self.link).endswith(f"../{self.work.name}")):
+            what = f"the service has replaced {self.link.name}, which was the link to its files"
+            raise StorageBroken(what, "that is undone; give it {files} in its command, which it may replace")
 
 
 class Me(NamedTuple):
@@ -109,6 +116,8 @@ class Executor:
         """Told when clients are served here, or no more."""
         self.no_room: Callable[[], bool] = lambda: False
         """Says whether the disks of most replicas are all but full: then none is better than this one."""
+        self.confirm_image: Callable[[], Coroutine[None, None, None]]
+        """Returns once a majority has the same image."""
 
     async def run(self) -> None:
         """Execute the service whenever it is this replica's turn; ends by being cancelled."""
@@ -172,7 +181,7 @@ class Executor:
             reign = await self._count(reign, first)
         if self.replacement is not None:
             reign = await self._replace(self.replacement, reign)
-        await self._start_service(self._begin_anew)
+        await self._start_on_image(fresh=reign.last.began == reign.began)
         capture = self._capture
         assert capture is not None
         await asyncio.to_thread(capture.unreported.find_open)
@@ -237,6 +246,8 @@ class Executor:
         """
         changes: list[Change | Unread] = []
         count = len(gate.notes)
+        if self.service.pid is not None:  # between two starts its directory is made anew
+            self._places.check_link()
         if not capture.idle:
             await self._processes.still.acquire()
             stop.callback(self._processes.still.release)
@@ -292,6 +303,15 @@ class Executor:
 
     # --- the service -------------------------------------------------------------------------------------------------
 
+    async def _start_on_image(self, *, fresh: bool) -> None:
+        """Start the service. Unless this reign has just written all of the image, have that confirmed meanwhile."""
+        confirming = asyncio.create_task(asyncio.sleep(0) if fresh else self.confirm_image())
+        try:
+            await self._start_service(self._begin_anew)
+            await confirming
+        finally:
+            confirming.cancel()
+
     async def _start_service(self, prepare: Prepare | None = None) -> None:
         """Return once the service is up. It is tried here until then, or until another replica executes it."""
         starts = itertools.count()
@@ -330,6 +350,7 @@ class Executor:
         while True:
             await self.service.wait_ended()
             log.warning("the service has ended")
+            self._places.check_link()
             await self._start_service()
 
     async def _watch_open_files(self, capture: Capture) -> None:
@@ -367,9 +388,11 @@ class Executor:
     def _copy_image(self) -> None:
         self._end_capture()  # of an attempt to start that failed
         work, image = self._places.work, self._mirror.image.files
-        remove_tree(work)
-        if subprocess.run(("cp", "-a", "--reflink=auto", image, work), check=False).returncode:
-            raise StorageBroken(f"the image can't be copied to {work}", "see whether there is room")
+        try:
+            empty_directory(work)
+            copy_tree(image, work)
+        except OSError as error:
+            raise StorageBroken(f"the image can't be copied to {work}: {error}", "see whether there is room") from error
         self._capture = Capture(os.fsencode(work), os.fsencode(image), self._processes.started)
 
     async def _end_service(self) -> None:

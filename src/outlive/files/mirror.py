@@ -52,7 +52,7 @@ class Mirror:
         """Told when more of the log was applied."""
         self.on_lead: Callable[[], None] = lambda: None
         """Told when another replica has come to execute the service."""
-        self.on_compare: Callable[[Index, Comparing], Awaitable[None]] = lambda index, entry: asyncio.sleep(0)
+        self.on_compare: Callable[[Index, Comparing, Reign], Awaitable[None]] = lambda *_: asyncio.sleep(0)
         """Told of entries by which images are compared, while this one stands still."""
         self._ordering = ordering
         self._directory = directory
@@ -66,6 +66,8 @@ class Mirror:
         self.new, self.old = directory.with_suffix(".new"), directory.with_suffix(".old")
         if (self.new / "place").exists() and not directory.exists():
             self.new.rename(directory)  # the power went in the middle of `replace`
+        if (directory / "place").exists() and not (directory / "image").exists():
+            self.discard()  # or an empty directory would stand for that place
         for leftover in (self.new, self.old):
             remove_tree(leftover)
         self._open()
@@ -129,7 +131,7 @@ class Mirror:
         reign = self.reign
         for index, entry in enumerate(entries_of(delivered.batch), delivered.first_index):
             if isinstance(entry, Comparing):
-                await self.on_compare(index, entry)
+                await self.on_compare(index, entry, reign)
                 continue
             before, reign = reign, reign.after(index, entry)
             if reign is not before and not isinstance(entry, Lead):

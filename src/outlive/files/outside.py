@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-import subprocess
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from outlive.durable import remove_tree
+from outlive.durable import copy_tree, remove_tree, sync_file_system
 from outlive.errors import Misuse
 from outlive.files.changes import Change, Gone
 from outlive.files.own import own_contents
@@ -55,12 +54,11 @@ def copy_out(image: Path, to: Path) -> None:
     except OSError as error:
         raise Misuse(f"can't write there: {error.strerror} - {to}", "name a directory beside which you may") from error
     try:
-        subprocess.run(("cp", "-a", "--reflink=auto", image, draft / "files"), capture_output=True, check=True)
-        subprocess.run(("sync", "--file-system", draft), capture_output=True, check=True)
+        copy_tree(image, draft / "files")
+        sync_file_system(draft)
         (draft / "files").rename(to)
-    except subprocess.CalledProcessError as error:
-        why = os.fsdecode(error.stderr).strip().partition("\n")[0]
-        raise Misuse(f"the files can't be copied: {why} - {to}", "see whether there is room") from error
+    except ChildProcessError as error:
+        raise Misuse(f"the files can't be copied: {error} - {to}", "see whether there is room") from error
     except OSError as error:
         raise Misuse(f"can't be made: {error.strerror} - {to}", "name a new directory") from error
     finally:

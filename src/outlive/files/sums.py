@@ -3,11 +3,15 @@
 While the service is executed here, all replicas are asked now and then to `Compare` a slice of their images, one slice
 after the other. Each does so at the same place of the log, and tells the log its sums. One that differs from a majority
 ends, and begins anew with the files that the others have.
+
+A replica that comes to execute has all of its image compared first. A service would take a damaged database for a
+shorter one, and its changes would then overwrite the sound copies.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import stat
 import zlib
@@ -25,12 +29,16 @@ from outlive.files.entries import Compare, Comparing, Sums, batch_of
 from outlive.files.image import Image
 from outlive.files.mirror import Mirror, in_thread
 from outlive.files.owned import opened, reached
+from outlive.files.reigns import Reign
 from outlive.ordering import Ordering
 from outlive.types import Index, ReplicaId, Slot
 
 log = structlog.get_logger(room="files")
 
 START = Compare(b"", 0)
+WHOLE = Compare(b"", 0, whole=True)
+WHOLE_SUMS_MAX = 256
+UNCONFIRMED = "the service waits until a majority has the same files as this replica"
 DIFFERENT = "one that differs from most ends; if none does, see whose files are right"
 _CHUNK_BYTES = 256 * 1024
 
@@ -54,9 +62,15 @@ class Comparison:
         """what is in it,"""
         self._heard: dict[ReplicaId, tuple[int, ...]] = {}
         """and the sums of each replica."""
+        self._total: tuple[object, dict[Path, int]] = (None, {})
+        """Sums of a whole image, and which one in which reign: they may be asked for again and again."""
+        self._total_index: Index = 0
+        """Where they were asked for last."""
+        self._confirmed = asyncio.Event()
 
     async def run(self) -> None:
         """Have the images compared as long as the service is executed here; ends by being cancelled."""
+        self._is_whole()  # asks for its barrier now, so that a fail-over need not wait for that
         while True:
             await asyncio.sleep(limits.COMPARE_SECONDS)
             self._next = START
@@ -64,16 +78,39 @@ class Comparison:
                 self._ordering.propose(batch_of(self._next))
                 await asyncio.sleep(limits.COMPARE_PAUSE_SECONDS)
 
-    async def _take(self, index: Index, entry: Comparing) -> None:
+    async def confirm(self) -> None:
+        """Return once a majority has the same image as this replica. Nothing may change it meanwhile."""
+        self._confirmed.clear()
+        self._total_index, patience = 0, limits.REPROPOSE_SECONDS
+        while not self._confirmed.is_set():
+            if patience == limits.BACKOFF_SECONDS_MAX:
+                log.warning(UNCONFIRMED, hint="if two differ, start the third; or delete data/files at the damaged one")
+            self._ordering.propose(batch_of(WHOLE), while_low=True)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(patience):
+                    await self._confirmed.wait()
+            patience = min(2 * patience, limits.BACKOFF_SECONDS_MAX)
+
+    async def _take(self, index: Index, entry: Comparing, reign: Reign) -> None:
         """Take an entry of the log, while nothing changes the image."""
         if isinstance(entry, Sums):
             if entry.index == self._index:
                 self._hear(entry.replica, entry.sums)
         elif self._is_whole():
-            found, self._next = await in_thread(sum_up, os.fsencode(self._mirror.image.files), entry)
+            found = await self._sum_up(index, entry, reign)
             self._index, self._paths, sums = index, [*found], tuple(found.values())
             self._heard = {self._me: sums}
-            self._ordering.propose(batch_of(Sums(self._me, index, sums)))
+            self._ordering.propose(batch_of(Sums(self._me, index, sums)), while_low=True)
+
+    async def _sum_up(self, index: Index, entry: Compare, reign: Reign) -> dict[Path, int]:
+        root, state = os.fsencode(self._mirror.image.files), (self._mirror.image, reign)
+        if not entry.whole:
+            found, self._next = await in_thread(sum_up, root, entry)
+            return found
+        if self._total[0] != state:
+            self._total = state, await in_thread(sum_whole, root)
+        self._total_index = index
+        return self._total[1]
 
     def _is_whole(self) -> bool:
         """Say whether the image holds just what the log says. One that was opened may be newer, up to a barrier."""
@@ -95,10 +132,14 @@ class Comparison:
         self._heard[replica] = sums
         voters = self._ordering.membership.voters
         common, count = Counter(self._heard.get(voter) for voter in voters).most_common(1)[0]
-        if common is not None and common != mine and count > len(voters) // 2:
+        if common is None or count <= len(voters) // 2:
+            return
+        if common != mine:
             self._mirror.discard()
             what = f"from {self._first_difference(mine, common)} on, files differ from those of most replicas"
             raise StorageBroken(what, "this replica gets theirs when it starts again; see whether its disk fails")
+        if self._index == self._total_index:
+            self._confirmed.set()
 
     def _first_difference(self, mine: tuple[int, ...], others: tuple[int, ...]) -> str:
         """Name the first file here that others don't have, or have otherwise."""
@@ -119,6 +160,14 @@ def sum_up(root: Path, start: Compare) -> tuple[dict[Path, int], Compare | None]
             return sums, Compare(path, end)
         left -= end - at + limits.COMPARED_NAME_BYTES
     return sums, None
+
+
+def sum_whole(root: Path) -> dict[Path, int]:
+    """Return sums over all of an image. Where there are many files, one sum stands for those from its path on."""
+    paths = [*_paths(root, [])]
+    sums = [_sum(root, path, 0, limits.COUNTER_MAX)[0] for path in paths]
+    step = len(paths) // WHOLE_SUMS_MAX + 1
+    return {paths[at]: zlib.crc32(repr(sums[at : at + step]).encode()) for at in range(0, len(paths), step)}
 
 
 def _paths(root: Path, first: list[bytes], folder: Path = b"") -> Iterator[Path]:
@@ -155,9 +204,9 @@ def _sum(root: Path, path: Path, at: int, most: int) -> tuple[int, int, int]:
 
 def _sum_bytes(file: bytes, at: int, most: int) -> tuple[int, int]:
     """Return the sum of a part of a file, and where that ends."""
-    summed, end, chunk = 0, at + most, bytearray(_CHUNK_BYTES)
+    summed, end = 0, at + most
     with opened(file, os.O_RDONLY) as descriptor:
-        while at < end and (length := os.preadv(descriptor, [memoryview(chunk)[: end - at]], at)):
-            summed = zlib.crc32(memoryview(chunk)[:length], summed)
-            at += length
+        while at < end and (chunk := os.pread(descriptor, min(_CHUNK_BYTES, end - at), at)):
+            summed = zlib.crc32(chunk, summed)
+            at += len(chunk)
     return summed, at

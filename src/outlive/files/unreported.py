@@ -42,7 +42,8 @@ class Unreported:
     def find_open(self) -> None:
         """Find out which files are open. This is too slow for every look; it may run beside one."""
         before = self.open.copy()
-        found = self._ours({os.fsencode(one.name) for one in descriptors(self._pids())})
+        mapped = {name for pid in self._pids() for name, _ in mappings(pid)}  # it may be writable for a moment
+        found = self._ours(mapped | {os.fsencode(one.name) for one in descriptors(self._pids())})
         self.open |= found
         self.open -= before - found
         self.reset()  # a mapping may have replaced another of the same size

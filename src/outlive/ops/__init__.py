@@ -1,7 +1,7 @@
 """The operator's room: the command line, the local supervisor, one sidecar's process, and what they show.
 
 It composes: here settings become objects, and nowhere else. It decides nothing about order or requests, so a cluster
-goes on without it, as it does in containers.
+goes on without it.
 
     cli             entry point; turns every error into one line and an exit code
     commands        the verbs, with their options; members_commands and others of such names: those of one subject
@@ -14,6 +14,9 @@ goes on without it, as it does in containers.
     view, output    tables, prefixes and log lines
     demo            the story of a leader that died, told with real processes
     sidecar, admin  one replica: its life and its admin listener; compose: its rooms, built from settings
+    layout          a sidecar's settings, made from a project's
+    hosts/          `outlive serve`: one replica on a server, in a container or in a pod
+    checks          what `outlive doctor` checks; progress: how far long work has got
     tls             certificates
     procs           children that end with their parent
 

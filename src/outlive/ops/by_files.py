@@ -17,6 +17,7 @@ from outlive.files.front import FilesFront
 from outlive.intercept.connection import Respond
 from outlive.ops import compose
 from outlive.ops.hatch import Hatch
+from outlive.ops.progress import Work, work_of
 from outlive.ops.project import own_words
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.protocols.problems import problem
@@ -25,6 +26,8 @@ from outlive.replica.processes import processes_of
 from outlive.transport import Transport
 from outlive.types import ReplicaId
 
+USUAL_LAG = 16
+"""Updates that a follower may be behind under load."""
 NO_LETTERS = problem(404, "no_such_letter", "A service replicated by its files has no dead letters", "see /status")
 
 
@@ -45,8 +48,9 @@ class ByFiles:
         data_dir = Path(config.data_dir)
         processes = processes_of(data_dir)
         self._service = compose.service(config, presumed_fresh=False, processes=processes)
-        shown = Path(files.shown) if files.shown else None
-        places = Places(Path(files.own), Path(files.work), split_address(config.app.address), files.gate, shown)
+        shown = Path(files.shown or files.mounted) if files.shown or files.mounted else None
+        address, link = split_address(config.app.address), Path(files.link) if files.link else None
+        places = Places(Path(files.own), Path(files.work), address, files.gate, shown, link)
         me = ReplicaId(config.replica)
         scope = tuple(config.http.key_scope)
         options = FilesOptions(
@@ -55,7 +59,7 @@ class ByFiles:
         self._copy = copy = FilesCopy(ordering, mesh, self._service, processes, options)
         copy.on_turn = turned
         port, home, root = places.address[1], Path(files.work).parent, Path(files.project).absolute()
-        place = files.shown or str(home / "place")
+        place = files.shown or config.app.place or str(root)
         self._hatch = Hatch(data_dir, copy.errands, lambda words: own_words(words, port, home, root, place))
         self._front, self._gate = FilesFront(copy.client_door), FilesFront(copy.peer_door)
 
@@ -72,7 +76,7 @@ class ByFiles:
     async def open(self) -> None:
         """Open this replica's own front, and the gate to which the others bring their clients."""
         await self._front.listen(self._config.client)
-        await self._gate.listen(self._files.gate)
+        await self._gate.listen(compose.at_host(self._files.gate, self._config.listen))
 
     async def share(self, address: str, queue: socket.socket | None) -> str:
         """Let clients come by the front that ready replicas share."""
@@ -108,6 +112,11 @@ class ByFiles:
         """Cut what is left; the service ends with the copy's duties."""
         self.give_up()
         await self._service.close()
+
+    def work(self) -> Work | None:
+        """Return the long work that is under way, if any."""
+        behind = self._ordering.status().point_known - self._copy.mirror.point
+        return work_of(self._copy.transfer, self._copy.mirror.point, behind if behind > USUAL_LAG else 0)
 
     def status(self) -> dict[str, Any]:
         """Return what /status tells of this replica."""

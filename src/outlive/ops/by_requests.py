@@ -15,6 +15,7 @@ from outlive.intercept.connection import Respond
 from outlive.ops import compose
 from outlive.ops.deadletters import DeadLetters
 from outlive.ops.drill import why_not
+from outlive.ops.progress import Work, work_of
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.protocols.requests import Request
 from outlive.transport import Transport
@@ -91,6 +92,10 @@ class ByRequests:
         await self._copy.close()
 
     # --- what operators are told -------------------------------------------------------------------------------------
+
+    def work(self) -> Work | None:
+        """Return the long work that is under way, if any."""
+        return work_of(self._copy.transfer, self._copy.applier.applied, 0 if self.ready else self._copy.recovery.lag)
 
     def status(self) -> dict[str, Any]:
         """Return what /status tells of this copy."""

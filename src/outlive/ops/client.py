@@ -16,9 +16,15 @@ from urllib.parse import urlsplit
 from outlive import limits
 from outlive.errors import Misbehaviour, Misuse, NetworkRefused
 
+WRONG_TLS = "give --tls with this cluster's certificates, and a host name that they have"
+
 
 class Unanswered(NetworkRefused):
     """The question may have arrived, and what it asks for may have been done, or may yet be."""
+
+
+class NotFound(Misuse):
+    """There is no such page."""
 
 
 def ask(
@@ -53,7 +59,8 @@ def ask(
         answer = response.read(bytes_max + 1)
     except (OSError, http.client.HTTPException) as error:
         kind = NetworkRefused if isinstance(error, ConnectionRefusedError) else Unanswered
-        raise kind(f"no answer: {error} - {url}", "see whether it lives with `outlive status`") from error
+        hint = WRONG_TLS if isinstance(error, ssl.SSLError) else "see whether it lives with `outlive status`"
+        raise kind(f"no answer: {error} - {url}", hint) from error
     finally:
         connection.close()
     return _object(response.status, answer if len(answer) <= bytes_max else b"", url)
@@ -69,5 +76,6 @@ def _object(status: int, body: bytes, url: str) -> dict[str, Any]:
     if status == 504:
         raise Unanswered(str(answer.get("title", "no answer in time")), str(answer.get("hint", "")))
     if status >= 400:
-        raise Misuse(str(answer.get("title", f"refused with {status}")), str(answer.get("hint", "")))
+        what = answer.get("title") or answer.get("message") or f"refused with {status}"
+        raise (NotFound if status == 404 else Misuse)(str(what), str(answer.get("hint", "")))
     return answer

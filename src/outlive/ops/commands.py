@@ -21,7 +21,16 @@ import typer
 import outlive
 from outlive import config, limits
 from outlive.errors import Misuse, NetworkRefused
-from outlive.ops import deadletters_commands, files_commands, members_commands, output, tls_commands, view
+from outlive.ops import (
+    deadletters_commands,
+    files_commands,
+    health_commands,
+    members_commands,
+    output,
+    tls_commands,
+    view,
+)
+from outlive.ops.hosts import commands as host_commands
 from outlive.ops.options import (
     Color,
     DataDir,
@@ -92,6 +101,10 @@ app.add_typer(members_commands.app, name="members")
 app.add_typer(tls_commands.app, name="tls")
 app.command("exec", context_settings={"allow_interspersed_args": False})(files_commands.execute)
 app.command()(sim)
+app.add_typer(host_commands.machines, name="machines")
+app.command(context_settings={"allow_interspersed_args": False})(host_commands.serve)
+app.command()(host_commands.redirect)
+app.command()(host_commands.install)
 
 
 def run_command(arguments: list[str]) -> int:
@@ -194,23 +207,15 @@ def run(
     with view.Display(console, live=sys.stderr.isatty()) as display:
         directory = RunDirectory(config.data_directory(merged.run))
         supervisor = Supervisor(merged.run, directory, display, fresh=fresh, keep_log=keep_log)
-        return asyncio.run(supervisor.run())
+        code = asyncio.run(supervisor.run())
+    if code:
+        health_commands.tell_failures(merged.run)
+    return code
 
 
-@app.command()
-def status(data_dir: DataDir = None, output_format: Format = "table", color: Color = "auto") -> None:
-    """Show the cluster: role, applied index, lag, digest and state of every replica."""
-    answer = ask(run_directory(data_dir).living(), "/status")
-    if output_format == "json":
-        print(json.dumps(answer, indent=2))
-    else:
-        console = view.console(color, talk=False)
-        console.print(view.table(answer["replicas"]))
-        for trouble in view.troubles(answer["replicas"]):
-            console.print(trouble, markup=False, soft_wrap=True)
-
-
-app.command("top", hidden=True)(status)  # else who looks for it is asked "Did you mean 'stop'?"
+app.command()(health_commands.status)
+app.command("top", hidden=True)(health_commands.status)  # else who looks for it is asked "Did you mean 'stop'?"
+app.command()(health_commands.wait)
 
 
 @app.command()
@@ -250,7 +255,7 @@ def kill(
     sidecar_only: Annotated[bool, typer.Option("--sidecar", help="Only the sidecar.")] = False,
     data_dir: DataDir = None,
 ) -> None:
-    """Kill a replica's processes with SIGKILL; they are started again."""
+    """Kill a replica's processes with SIGKILL; they are started again. `leader` names the one that leads."""
     if app_only and sidecar_only:
         raise Misuse("--app and --sidecar together - command line", "give one, or none to kill both")
     what = "app" if app_only else "sidecar" if sidecar_only else "both"
@@ -291,7 +296,7 @@ def sidecar(
     config_file: Annotated[Path, typer.Option("--config", help="Its settings, in TOML.")],
     insecure: Annotated[bool, typer.Option("--insecure", help="Speak plaintext beyond loopback.")] = False,
 ) -> int:
-    """Be one replica's sidecar, as in a container."""
+    """Be one replica's sidecar, with every number and address set by hand."""
     from outlive.ops.sidecar import main as be_sidecar
 
     return be_sidecar(config_file, insecure=insecure)
@@ -305,26 +310,10 @@ def demo(color: Color = "auto") -> int:
     return Demo(view.console(color, talk=True)).run()
 
 
-@app.command(
+app.command(
     context_settings={"allow_interspersed_args": False},
     epilog="Example: outlive doctor --write 'curl -fd {word} localhost:{port}' --read 'curl localhost:{port}' -- ./app",
-)
-def doctor(
-    command: Annotated[list[str], typer.Argument(help="The service, after --, as for `outlive run`.")],
-    write: Annotated[
-        str,
-        typer.Option(help="Shell command that writes {word} to the service at {port}; it fails if that was not taken."),
-    ],
-    read: Annotated[str, typer.Option(help="Shell command that prints what was written: all of it, or {word}.")],
-    files: Annotated[str, typer.Option(help="Directory that the service writes.", show_default="found out")] = "",
-    protocol: Annotated[Literal["http", "tcp"], typer.Option(help="Protocol that clients speak.")] = "http",
-    color: Color = "auto",
-) -> int:
-    """Find out which way to replicate fits a service, by losing it again and again. It takes a minute."""
-    from outlive.ops.doctor import Commands, Doctor
-
-    options = ["--protocol", protocol] if protocol != "http" else []
-    return Doctor(view.console(color, talk=False), command, Commands(write, read), files, options).run()
+)(health_commands.doctor)
 
 
 @app.command()

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from outlive import limits, registry
-from outlive.addresses import is_loopback, split_address
+from outlive.addresses import is_loopback, join_address, split_address
 from outlive.config import SidecarConfig, child_environment
 from outlive.errors import Broken, Misuse
 from outlive.intercept.connection import Deadlines
@@ -64,6 +64,11 @@ def admin_context(config: SidecarConfig, certificates: Credentials | None) -> ss
     return None if certificates is None else certificates.server
 
 
+def at_host(address: str, host: str) -> str:
+    """The same port at another host, if one is given."""
+    return join_address(host, split_address(address)[1]) if host else address
+
+
 def founders(config: SidecarConfig) -> Membership:
     """The membership this replica founds a cluster with; empty if it is to join one."""
     numbers = [int(number) for number in config.peers] if config.founders is None else config.founders
@@ -83,11 +88,12 @@ def ordering(
     recovered = store.recover()
     core = registry.resolve(registry.CORES, config.consensus)(me, founders(config), rng, recovered)
     codec = MessageCodec(registry.resolve(registry.MESSAGES, config.consensus))
+    addresses = {ReplicaId(int(number)): address for number, address in config.peers.items()}
     options = MeshOptions(
         cluster=config.cluster,
         epoch=store.identity.epoch,
-        listen=config.peers[str(config.replica)],
-        addresses={ReplicaId(int(number)): address for number, address in config.peers.items()},
+        listen=at_host(addresses[me], config.listen),
+        addresses=addresses | {me: at_host(addresses[me], config.ip)},
         credentials=certificates,
         insecure=config.insecure,
     )
@@ -122,7 +128,7 @@ def service(config: SidecarConfig, *, presumed_fresh: bool, processes: Processes
         processes or processes_of(Path(config.data_dir)),
         app.ready,
         app.start_seconds,
-        must_react=config.files is None,
+        in_memory=config.files is None,
     )
 
 

@@ -11,10 +11,8 @@ from typing import Annotated, Any
 import typer
 
 from outlive import limits
-from outlive.errors import Misuse
 from outlive.ops import client, view
-from outlive.ops.options import Admin, Color, DataDir, Format, Tls, run_directory
-from outlive.transport.tls import TlsFiles, tool_context
+from outlive.ops.options import Admin, Color, DataDir, Format, Tls, listener
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -95,9 +93,6 @@ def _ask(
     data_dir: Path | None, admin: str | None, tls: Path | None, path: str = "", method: str = "GET"
 ) -> dict[str, Any]:
     """Ask the supervisor of a run, or the sidecar at `admin`."""
-    if admin is None and tls is not None:
-        raise Misuse("--tls goes with --admin - command line", "leave it out, or give --admin URL")
-    url = run_directory(data_dir).living().admin_url if admin is None else admin.rstrip("/")
-    context = None if tls is None else tool_context(TlsFiles.of(tls, "admin"))
+    url, context = listener(data_dir, admin, tls)
     seconds = 3 * limits.LETTER_SECONDS_MAX
     return client.ask(f"{url}/deadletters{path}", method, seconds, tls=context, bytes_max=limits.LETTER_BYTES_MAX)

@@ -14,6 +14,7 @@ import typer
 from outlive import limits
 from outlive.errors import Misuse
 from outlive.ops.hatch import Done, Errand, Execute, Export, Import, hand_in
+from outlive.ops.hosts import seat
 from outlive.ops.options import DataDir, ask, run_directory
 
 app = typer.Typer(no_args_is_help=True, help="Move the files of a running service out and in.")
@@ -78,6 +79,9 @@ def _do(data_dir: Path | None, errand: Errand) -> int:
 def _replicas(data_dir: Path | None) -> Iterator[Path]:
     """Yield the data directories of the replicas, those first that do not execute the service: they have time."""
     directory = run_directory(data_dir)
+    if (directory.path / "data" / seat.FILE).exists():
+        yield directory.path / "data"  # a host has one replica
+        return
     rows = ask(directory.living(), "/status")["replicas"]
     if not any(row.get("state_mode") == "files" for row in rows):
         raise Misuse("this run has no files to speak of", "it takes `outlive run --files`")

@@ -19,12 +19,11 @@ from outlive.ops import view
 from outlive.ops.changes import names
 from outlive.ops.compose import founders
 from outlive.ops.memberships import PAUSE_SECONDS, Cluster, Supervised, Unsupervised
-from outlive.ops.options import Admin, Color, DataDir, Format, Replica, Tls, known_name, run_directory
+from outlive.ops.options import Admin, Color, DataDir, Format, Replica, Tls, known_name, run_directory, sidecar_listener
 from outlive.replica.majority import DIRECTORY_NAME
 from outlive.storage import Identity
 from outlive.storage.rescue import Rescued
 from outlive.storage.rescue import rescue as rescue_directory
-from outlive.transport.tls import TlsFiles, tool_context
 from outlive.types import ReplicaId
 
 app = typer.Typer(no_args_is_help=True, help="Show and change who takes part in the running cluster.")
@@ -133,12 +132,10 @@ def _rescue(config_file: Path) -> Rescued:
 
 
 def _cluster(data_dir: Path | None, admin: str | None, tls: Path | None, address: str | None = None) -> Cluster:
-    if admin is None:
-        if tls or address:
-            raise Misuse("--tls and --address go with --admin - command line", "leave them out, or give --admin URL")
-        return Supervised(run_directory(data_dir).living())
-    context = None if tls is None else tool_context(TlsFiles.of(tls, "admin"))
-    return Unsupervised(admin, address, context)
+    if admin is None and (tls or address):
+        raise Misuse("--tls and --address go with --admin - command line", "leave them out, or give --admin URL")
+    at = sidecar_listener(data_dir, admin, tls)
+    return Supervised(run_directory(data_dir).living()) if at is None else Unsupervised(at.url, address, at.tls)
 
 
 def _wait_vote(cluster: Cluster, newcomer: str) -> None:

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import ssl
 import sys
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, NamedTuple
 
 import typer
 
 from outlive import config, limits
+from outlive.addresses import is_loopback, is_unspecified, join_address
 from outlive.errors import Misuse
 from outlive.ops import client
 from outlive.ops.rundir import RunDirectory, RunInfo
 from outlive.strict_toml import defaults
+from outlive.transport.tls import Credentials, TlsFiles, tool_context
 
 _DEFAULTS = defaults(config.RunConfig())
 
@@ -55,11 +58,39 @@ def settings(flags: dict[str, Any], file: Path | None) -> config.Settings:
     return merged
 
 
-def run_directory(data_dir: Path | None) -> RunDirectory:
+def run_directory(data_dir: Path | None, file: Path | None = None) -> RunDirectory:
     """The directory of the run that is meant: as given, or this project's."""
     if data_dir is None:
-        return RunDirectory(config.data_directory(config.load_run({}).run))
+        return RunDirectory(config.data_directory(config.load_run({}, file).run))
     return RunDirectory(data_dir.absolute())
+
+
+class Listener(NamedTuple):
+    """An admin listener."""
+
+    url: str
+    tls: ssl.SSLContext | None = None
+
+
+def listener(data_dir: Path | None, admin: str | None, tls: Path | None, file: Path | None = None) -> Listener:
+    """The admin listener that is meant: as given, this host's, or that of this project's run."""
+    return sidecar_listener(data_dir, admin, tls, file) or Listener(run_directory(data_dir, file).living().admin_url)
+
+
+def sidecar_listener(
+    data_dir: Path | None, admin: str | None, tls: Path | None, file: Path | None = None
+) -> Listener | None:
+    """The same, but None for a run."""
+    if admin is not None:
+        return Listener(admin.rstrip("/"), tool_context(TlsFiles.of(tls, "admin")) if tls else None)
+    if tls is not None:
+        raise Misuse("--tls goes with --admin - command line", "leave it out, or give --admin URL")
+    if data_dir is not None or not (run := config.load_run({}, file).run).host.name:
+        return None
+    address = join_address("localhost" if is_unspecified(run.host.listen) else run.host.listen, run.admin_port)
+    if not run.host.tls or is_loopback(run.host.listen):
+        return Listener(f"http://{address}")
+    return Listener(f"https://{address}", Credentials(TlsFiles.of(Path(run.host.tls), "replica")).client)
 
 
 def ask(
@@ -81,5 +112,7 @@ def act(data_dir: Path | None, replica: str, verb: str) -> None:
     """Have the supervisor act on one replica, and print what it did."""
     directory = run_directory(data_dir)
     info = directory.living()
+    if replica == "leader":
+        replica = next((row["name"] for row in ask(info, "/status")["replicas"] if row["role"] == "leader"), replica)
     answer = ask(info, f"/replicas/{known_name(directory, replica)}/{verb}", "POST")
     print(f"{answer['name']}: {answer['done']}", file=sys.stderr)

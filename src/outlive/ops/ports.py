@@ -17,7 +17,7 @@ import errno
 import random
 import socket
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -59,10 +59,8 @@ def plan(run: RunConfig, numbers: Sequence[int]) -> PortPlan:
 
     Raises NetworkRefused naming each port that is taken, and its holder.
     """
-    fixed = [base + i for base in (run.port, run.admin_port) if base for i in (0, *numbers)]
-    fixed += [run.app_port + i for i in numbers if run.app_port]
-    _refuse_taken(fixed, run)
-    free = iter(_free_ports(2 + 5 * len(numbers), avoid=set(fixed)))
+    refuse_taken(run, numbers)
+    free = iter(_free_ports(2 + 5 * len(numbers), avoid={*_of_run(run, numbers)}))
 
     def port(base: int, i: int) -> int:
         return base + i if base else next(free)
@@ -106,22 +104,34 @@ def holders_of(ports: Sequence[int]) -> dict[int, str]:
     return {port: found.get(port, "a process of another user") for port in ports}
 
 
-def _refuse_taken(ports: Iterable[int], run: RunConfig) -> None:
-    options = {run.port: "--port", run.admin_port: "--admin-port", run.app_port: "--app-port"}
-    problems = []
-    for port, holder in holders_of([port for port in ports if not _is_free(port)]).items():
-        option = options[max(base for base in options if base and base <= port)]
-        problems.append(f"port {port} is taken by {holder} - {option} - end it, choose another, or give 0")
+def refuse_taken(run: RunConfig, numbers: Sequence[int] = ()) -> None:
+    """Raise NetworkRefused, with a line for each taken port of a host, or of these replicas of a run."""
+    options, at = (of_host(run), run.host.listen) if run.host.name else (_of_run(run, numbers), HOST)
+    way_out = "end it, or choose another" if run.host.name else "end it, choose another, or give 0"
+    holders = holders_of([port for port in options if not _is_free(port, at)])
+    problems = [f"port {port} is taken by {holder} - {options[port]} - {way_out}" for port, holder in holders.items()]
     if problems:
         raise NetworkRefused("\n".join(problems))
 
 
-def _is_free(port: int, *, lingering: bool = True) -> bool:
+def of_host(run: RunConfig) -> dict[int, str]:
+    """Return the ports of a host's sidecar, each with the setting that moves it."""
+    pairs = {run.admin_port: "admin_port", run.host.peer_port: "host.peer_port"}
+    return {run.port: "port"} | {base + i: key for base, key in pairs.items() for i in (0, 1)}
+
+
+def _of_run(run: RunConfig, numbers: Sequence[int]) -> dict[int, str]:
+    fronts = ((run.port, "--port"), (run.admin_port, "--admin-port"))
+    options = {base + i: option for base, option in fronts if base for i in (0, *numbers)}
+    return options | {run.app_port + i: "--app-port" for i in numbers if run.app_port}
+
+
+def _is_free(port: int, host: str = HOST, *, lingering: bool = True) -> bool:
     """Say whether nobody listens there. Unless `lingering`, no connection that has ended may linger there either."""
-    with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
+    with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, lingering)
         try:
-            probe.bind((HOST, port))
+            probe.bind((host, port))
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
                 return False

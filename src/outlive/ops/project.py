@@ -79,6 +79,11 @@ class Project:
         except OSError as error:
             raise _unreadable(error) from error
 
+    @property
+    def link_to_files(self) -> str:
+        """The name by which a copy leads to the replicated files; empty if they are elsewhere."""
+        return next((part.name for part in self._parts if part.source == self._files), "")
+
     def copy(self, to: Path) -> dict[str, str]:
         """Copy it to `to`, which is replaced, and return digests of what decides how the service behaves, by name.
 

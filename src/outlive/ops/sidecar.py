@@ -16,7 +16,7 @@ import resource
 import signal
 import sys
 import time
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from pathlib import Path
 from typing import Any, NoReturn, TextIO, cast
 
@@ -33,6 +33,7 @@ from outlive.ops.by_files import ByFiles
 from outlive.ops.by_requests import ByRequests
 from outlive.ops.members import Members
 from outlive.ops.procs import die_with_parent, show_home
+from outlive.ops.progress import Progress
 from outlive.ops.way import Way
 from outlive.replica.quorum_watch import QuorumWatch
 
@@ -48,73 +49,77 @@ def main(file: Path, *, insecure: bool = False) -> int:
     """
     config = load_sidecar(file)
     config = msgspec.structs.replace(config, insecure=config.insecure or insecure)
-    _log_json(f"r{config.replica}")
     parent = supervisor_pid()
     if parent is not None:
         die_with_parent(signal.SIGTERM, parent)
     if config.app.home is not None:
         show_home(Path(config.app.home))
-    gc.freeze()  # or each full collection looks again at all that was imported: 40 ms in which nobody is answered
     try:
-        return _run(Sidecar.live(config), config.loop)
+        return run_process(_live(config), config.loop, f"r{config.replica}")
     except OutliveError as error:
         log.error("ended", error=error.what, hint=error.hint, exit_code=error.exit_code)
         return error.exit_code
+
+
+async def _live(config: SidecarConfig) -> int:
+    sidecar = Sidecar(config)
+    with contextlib.closing(HttpServer(sidecar.admin)) as admin:
+        await admin.listen(config.admin, tls=compose.admin_context(config, sidecar.certificates))
+        return await sidecar.live()
 
 
 class Sidecar:
     """One replica: the order, how the service is replicated by it, and the life of the process."""
 
     def __init__(self, config: SidecarConfig) -> None:
+        asyncio.get_running_loop().set_exception_handler(_crash)
+        self.before_drain: Callable[[], Awaitable[None]] | None = None
+        """Awaited while this replica still votes."""
         self._config = config
         self._started_at = time.monotonic()
         self._metrics = CollectorRegistry()
-        self._certificates = compose.credentials(config)
-        self._ordering, self._mesh = compose.ordering(config, self._certificates, self._on_broken)
+        self.certificates = compose.credentials(config)
+        self.ordering, self.mesh = compose.ordering(config, self.certificates, self._on_broken)
         self._turned = asyncio.Event()
         """Set when readiness may have changed, so that the shared front is joined or left."""
         descriptors = _all_descriptors()
         self._way: Way
         if config.files is None:
             observe = commit_latency(self._metrics)
-            self._way = ByRequests(config, self._ordering, self._mesh, descriptors, self._turned.set, observe)
+            self._way = ByRequests(config, self.ordering, self.mesh, descriptors, self._turned.set, observe)
         else:
-            self._way = ByFiles(config, config.files, self._ordering, self._mesh, self._turned.set)
-        self._admin = HttpServer(Admin(self.status, Members(self._ordering), self._way.handle, self._metrics))
-        self._quorum = QuorumWatch(self._ordering, self._turned.set)
+            self._way = ByFiles(config, config.files, self.ordering, self.mesh, self._turned.set)
+        self.admin = Admin(self.status, Members(self.ordering), self._way.handle, self._metrics)
+        self._progress = Progress(self._way.work)
+        self._quorum = QuorumWatch(self.ordering, self._turned.set)
         self._shared: str | None = None
         self._queue = shared_queue()
         self._draining = asyncio.Event()
         self._dismissed: IdentityRefused | None = None
-
-    @classmethod
-    async def live(cls, config: SidecarConfig) -> int:
-        """Come up, serve until told to drain, and go down."""
-        loop = asyncio.get_running_loop()
-        loop.set_exception_handler(_crash)
-        sidecar = cls(config)
         for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, sidecar._draining.set)
-        await sidecar._serve()
-        if sidecar._dismissed is not None:
-            raise sidecar._dismissed
+            asyncio.get_running_loop().add_signal_handler(number, self._draining.set)
+
+    async def live(self, *beside: asyncio.Task[Any]) -> int:
+        """Come up, serve until told to drain or until a task `beside` fails, and go down."""
+        await self._serve(beside)
+        if self._dismissed is not None:
+            raise self._dismissed
         return 0
 
-    async def _serve(self) -> None:
-        await self._admin.listen(self._config.admin, tls=compose.admin_context(self._config, self._certificates))
+    async def _serve(self, beside: Sequence[asyncio.Task[Any]]) -> None:
         if not await self._start_ordering():
             await self._close()
             return
         await self._way.open()
-        tasks = [
-            asyncio.create_task(each)
-            for each in (self._draining.wait(), self._share(), self._quorum.run(), *self._way.duties())
-        ]
+        duties = (self._draining.wait(), self._share(), self._quorum.run(), self._progress.run(), *self._way.duties())
+        tasks = [*beside, *(asyncio.create_task(duty) for duty in duties)]
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 task.result()
             log.info("draining")
+            if self.before_drain is not None and self._dismissed is None:
+                await self.before_drain()
             if self._queue is not None:
                 self._queue.close()  # who comes now is refused once the others have closed it too
             await self._way.drain()
@@ -126,7 +131,7 @@ class Sidecar:
 
     async def _start_ordering(self) -> bool:
         """Take part in the order; False if this replica was told to end first. A damaged log may wait for peers."""
-        starting, ending = (asyncio.create_task(each) for each in (self._ordering.start(), self._draining.wait()))
+        starting, ending = (asyncio.create_task(each) for each in (self.ordering.start(), self._draining.wait()))
         await asyncio.wait((starting, ending), return_when=asyncio.FIRST_COMPLETED)
         ending.cancel()
         if starting.done():
@@ -139,8 +144,7 @@ class Sidecar:
     async def _close(self) -> None:
         """Let go of everything."""
         await self._way.close()
-        await self._ordering.close()
-        self._admin.close()
+        await self.ordering.close()
 
     def _on_broken(self, error: Broken) -> None:
         """End; at once, unless it is only that this replica is no longer wanted: what it knows is sound."""
@@ -166,8 +170,7 @@ class Sidecar:
 
     def status(self) -> dict[str, Any]:
         """Return the document of /status."""
-        order, config = self._ordering.status(), self._config
-        peers = {*self._ordering.membership.members} - {config.replica}
+        order, config = self.ordering.status(), self._config
         return {
             "name": f"r{config.replica}",
             "cluster": config.cluster,
@@ -175,31 +178,44 @@ class Sidecar:
             "leader": order.leader,
             "state": self._state(),
             "chosen": order.point,
-            "log_begins": self._ordering.base.index,
+            "log_begins": self.ordering.base.index,
             "consensus": config.consensus,
-            "writable": self._ordering.writable,
-            "unreached": [f"r{peer}" for peer in sorted(peers - self._mesh.connected())],
+            "writable": self.ordering.writable,
+            "unreached": self._unreached(),
+            "progress": self._progress.line,
             "storage": config.storage,
             "client_url": f"http://{config.client}",
             "admin_url": f"http://{config.admin}",
             "app_url": f"http://{config.app.address}",
             "sidecar_pid": os.getpid(),
-            "dropped_messages": self._ordering.dropped_messages,
+            "dropped_messages": self.ordering.dropped_messages,
             "uptime_seconds": round(time.monotonic() - self._started_at, 3),
             **self._way.status(),
         }
 
+    def _unreached(self) -> dict[str, str]:
+        """Return the names and addresses of the peers to which there is no connection."""
+        reached, given = {self._config.replica, *self.mesh.connected()}, self._config.peers
+        addresses = self.ordering.membership.addresses
+        return {f"r{peer}": given.get(str(peer), address) for peer, address in addresses if peer not in reached}
+
     def _state(self) -> str:
         if self._draining.is_set():
             return "draining"
-        return "isolated" if self._way.ready and not self._quorum.there else self._way.state
+        if self._way.ready and not self._quorum.there:
+            return "starting" if self._quorum.there is None else "isolated"
+        if self._way.ready and self._config.replica not in self.ordering.membership.voters:
+            return "joining"  # whoever waits for "ready" may stop another replica next
+        return self._way.state
 
 
 # --- the process -----------------------------------------------------------------------------------------------------
 
 
-def _run(living: Coroutine[Any, Any, int], loop: str) -> int:
-    """Run on the loop that was asked for; `auto` takes uvloop where it is installed."""
+def run_process(living: Coroutine[Any, Any, int], loop: str, name: str) -> int:
+    """Log as `name`, and run on the loop that was asked for; `auto` takes uvloop where it is installed."""
+    log_as(name)
+    gc.freeze()  # or each full collection looks again at all that was imported: 40 ms in which nobody is answered
     if loop == "asyncio":
         return asyncio.run(living)
     try:
@@ -251,11 +267,12 @@ class _Stderr:
             sys.stderr.flush()
 
 
-def _log_json(replica: str) -> None:
+def log_as(replica: str) -> None:
+    """Log in JSON from now on, with this name in every line."""
     stderr = cast("TextIO", _Stderr())
     structlog.configure(
         processors=[
-            structlog.contextvars.merge_contextvars,
+            lambda logger, level, line: {"replica": replica, **line},
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True),
             structlog.processors.format_exc_info,
@@ -264,4 +281,3 @@ def _log_json(replica: str) -> None:
         wrapper_class=structlog.BoundLogger,
         logger_factory=structlog.PrintLoggerFactory(stderr),
     )
-    structlog.contextvars.bind_contextvars(replica=replica)

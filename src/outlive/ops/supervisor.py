@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import shutil
 import signal
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
@@ -24,22 +23,24 @@ from typing import Any
 import msgspec
 
 from outlive import limits
-from outlive.config import AppConfig, FilesConfig, RunConfig, SidecarConfig, child_environment
+from outlive.config import RunConfig, SidecarConfig
 from outlive.durable import remove_tree
-from outlive.errors import Misuse, OutliveError
+from outlive.errors import OutliveError
 from outlive.files.own import claim, refuse_without_room
 from outlive.intercept.server import HttpServer
-from outlive.ops import client, ports
+from outlive.ops import client, layout, ports
 from outlive.ops.changes import Changes
 from outlive.ops.child import Child
 from outlive.ops.control import Control
+from outlive.ops.layout import files_directory, refuse_missing_program
 from outlive.ops.ports import HOST, PortPlan, ReplicaPorts
 from outlive.ops.procs import HOME, OWN, may_show_home
-from outlive.ops.project import WORK, Project, own_words
+from outlive.ops.project import Project
 from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo
 from outlive.ops.version import Version
 from outlive.ops.view import Display
 from outlive.ops.waiting import Waiting
+from outlive.replica.processes import processes_of
 from outlive.strict_toml import dump
 
 NOT_TAKEN = "the replicas go on with the files they have; see `outlive exec`, or add --fresh to begin with yours"
@@ -63,6 +64,8 @@ class Supervisor:
         """
         refuse_missing_program(run.command)
         directory.claim()
+        for name in directory.replica_names():  # a service may have outlived the last run, and would hold its port
+            processes_of(directory.replica(name) / "data").kill()
         cluster = directory.cluster(run.replicas, run.storage, run.consensus, fresh=fresh)
         if not run.files:
             directory.refuse_other_driver(cluster, "directory" if run.state == "directory" else run.snapshot.driver)
@@ -72,6 +75,7 @@ class Supervisor:
         plan = ports.plan(run, cluster.members)  # before the project is copied, which may take its time
         linked = OWN if files == Path.cwd() and may_show_home() else None
         self._project = Project(Path.cwd(), large=run.copy, files=files, linked=linked)
+        layout.refuse_unreached_files(run, self._project)
         draft = directory.project.with_suffix(".new")  # a run that is refused leaves the files of the one before
         version = Version(run.command, self._project.copy(draft))
         if self._project.whole and cluster.versions:
@@ -317,62 +321,20 @@ def sidecar_config(
     home = directory.replica(f"r{number}")
     home.mkdir(parents=True, exist_ok=True)
     seen = HOME if may_show_home() else home
-    place = str(seen / "place")
-    if project.whole:
-        place = str(project.root if may_show_home() else seen / WORK)
-    return SidecarConfig(
+    return layout.sidecar_config(
+        run,
+        layout.Layout(home, seen, project, directory.project),
+        each.app,
+        f"{HOST}:{each.gate}",
         cluster=cluster.cluster,
         replica=number,
         peers=peers,
         founders=[founder for founder in directory.founders(cluster, number) if str(founder) in peers],
-        consensus=run.consensus,
         epoch=cluster.epoch,
-        data_dir=str(home / "data"),
         client=f"{HOST}:{each.client}",
         shared=f"{HOST}:{front}",
         admin=f"{HOST}:{each.admin}",
-        storage=run.storage,
-        state=run.state,
-        files=_files_config(run, each, seen, project, directory.project, place),
-        app=AppConfig(
-            address=f"{HOST}:{each.app}",
-            command=own_words(run.command, each.app, seen, project.root, place),
-            env=project.variables(child_environment({}), place),
-            ready=run.ready,
-            start_seconds=run.start_seconds,
-            pipeline=run.pipeline,
-            state_dir=str(seen / "app"),
-            place=None if project.whole else place,
-            project=None if project.whole else str(directory.project),
-            home=None if seen == home else str(home),
-        ),
-        snapshot=msgspec.structs.replace(
-            run.snapshot,
-            capture=own_words(run.snapshot.capture, each.app, seen, project.root, place),
-            restore=own_words(run.snapshot.restore, each.app, seen, project.root, place),
-        ),
-        routes=run.routes,
-        http=run.http,
-        answers=run.answers,
-        call_seconds=run.call_seconds,
-        ignored_fields=run.ignored_fields,
-        request_seconds=run.request_seconds,
-        loop=run.loop,
     )
-
-
-def files_directory(run: RunConfig) -> Path | None:
-    """Return the directory that is replicated, if one is; it may be the whole project. Raises Misuse if it is none."""
-    if not run.files:
-        return None
-    directory = Path(os.path.abspath(Path(run.files).expanduser()))
-    if not directory.is_dir():
-        raise Misuse(f"no such directory: {run.files} - --files", "make it, or name the one that the service writes to")
-    if os.fsencode(directory).decode(errors="replace") != str(directory):
-        raise Misuse(f"its name is not UTF-8: {directory} - --files", "give it another name, or start elsewhere")
-    if directory in Path.cwd().parents:
-        raise Misuse(f"{run.files} holds the project - --files", "name the directory that the service writes to")
-    return directory
 
 
 def claim_files(run: RunConfig, directory: RunDirectory) -> int | None:
@@ -383,32 +345,6 @@ def claim_files(run: RunConfig, directory: RunDirectory) -> int | None:
     if not any(directory.path.glob("r*/data/files/place")):  # else there is an image, and it is not read again
         refuse_without_room(own, directory.path, run.replicas)
     return claim(own)
-
-
-def _files_config(
-    run: RunConfig, each: ReplicaPorts, home: Path, project: Project, copy: Path, place: str
-) -> FilesConfig | None:
-    """Settings for a service by its files; those are the project, or a `copy` of it as it was when the run began."""
-    own = files_directory(run)
-    if own is None:
-        return None
-    return FilesConfig(
-        own=str(copy if project.whole else own),
-        work=str(home / WORK),
-        project=str(project.root),
-        shown=place if project.whole else "",
-        gate=f"{HOST}:{each.gate}",
-        protocol=run.protocol,
-        own_is_shared=True,
-    )
-
-
-def refuse_missing_program(command: list[str]) -> None:
-    """Raise Misuse unless the service's program can be started."""
-    if not command:
-        raise Misuse("no service to run - command line", "end it with `-- CMD`, or set command in outlive.toml")
-    if shutil.which(command[0]) is None:
-        raise Misuse(f"no such program: {command[0]} - command line", "check the name, or give its path")
 
 
 async def _see_off(child: Child) -> None:

@@ -23,7 +23,7 @@ from urllib.parse import quote
 from outlive.durable import replace_file
 from outlive.errors import Misuse
 from outlive.limits import AUTHORITY_DAYS, CERTIFICATE_DAYS
-from outlive.transport.tls import replica_uri
+from outlive.transport.tls import ANY_REPLICA, replica_uri
 from outlive.types import ReplicaId
 
 try:
@@ -67,9 +67,17 @@ def init(
 
 def add(directory: Path, replica: ReplicaId, hosts: Sequence[str] = (), days: float = CERTIFICATE_DAYS) -> list[Path]:
     """Issue a certificate for one more replica and return it. Raises `Misuse` as `init`, or without an authority."""
+    return _add(directory, f"r{replica}", hosts, days)
+
+
+def add_host(directory: Path, label: str, hosts: Sequence[str]) -> list[Path]:
+    """Issue a certificate for a host, which may be any replica. Raises as `add`."""
+    return _add(directory, label, [*hosts, ANY_REPLICA], CERTIFICATE_DAYS)
+
+
+def _add(directory: Path, name: str, hosts: Sequence[str], days: float) -> list[Path]:
     authority = _load(directory, _AUTHORITY)
     cluster_uri = _alternative_names(authority[0]).get_values_for_type(x509.UniformResourceIdentifier)[0]
-    name = f"r{replica}"
     _prepare(directory, (name,))
     uri = cluster_uri.removesuffix(_AUTHORITY) + name
     _issue(directory, name, _names(uri, hosts), days, authority)

@@ -29,6 +29,7 @@ Row = Mapping[str, Any]
 _PREFIX_STYLES = ("cyan", "magenta", "green", "yellow", "blue", "bright_cyan", "bright_magenta", "bright_green")
 _STATES = {
     "ready": ("●", "green"),
+    "joining": ("◔", "yellow"),
     "starting": ("◔", "yellow"),
     "replaying": ("◑", "yellow"),
     "lagging": ("◑", "yellow"),
@@ -51,6 +52,7 @@ _STATUS_COLUMNS = {
     "app pid": "app_pid",
     "sidecar pid": "sidecar_pid",
 }
+_HOST_COLUMNS = {title: key for title, key in _STATUS_COLUMNS.items() if "pid" not in key} | {"host": "host"}
 _PROCESS_COLUMNS = {
     "replica": "name",
     "state": "state",
@@ -64,7 +66,7 @@ _PROCESS_COLUMNS = {
 _MEMBER_COLUMNS = {"replica": "name", "role": "role", "reached slot": "reached", "address": "address"}
 _LETTER_COLUMNS = {"index": "index", "request": "request", "cause": "cause", "time": "time", "bytes": "body_bytes"}
 _RIGHT = frozenset({"applied", "confirmed", "lag", "starts", "reached slot", "index", "bytes"})
-_LONG = frozenset({"request", "cause"})
+_LONG = frozenset({"request", "cause", "host"})
 """Columns that are wrapped where there is no room for all, so that the others stay whole."""
 _PLAIN_WIDTH = 160
 _WAITING_MAX = 1000
@@ -89,7 +91,8 @@ def console(color: Color, *, talk: bool) -> Console:
 
 def table(rows: Iterable[Row]) -> Table:
     """How replicas stand in the order; what is not known is shown as a dash."""
-    return _table(rows, _STATUS_COLUMNS)
+    rows = [*rows]
+    return _table(rows, _HOST_COLUMNS if any("host" in row for row in rows) else _STATUS_COLUMNS)
 
 
 def process_table(rows: Iterable[Row]) -> Table:
@@ -112,6 +115,11 @@ def cause(letter: Row) -> str:
     return f"{letter['cause']}: {letter['differing']}" if letter["differing"] else str(letter["cause"])
 
 
+def progress(rows: Sequence[Row]) -> list[str]:
+    """The long work that replicas are busy with, each in a line."""
+    return [f"{row['name']} {row['progress']}" for row in rows if row.get("progress")]
+
+
 def troubles(rows: Sequence[Row]) -> list[str]:
     """What an operator has to see to, each in a line."""
     refused = {row["writes_refused"]: None for row in rows if row.get("writes_refused")}
@@ -119,6 +127,11 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     lines += [
         f"{row['name']} can't go on: command {row['undecided']} is undecided" for row in rows if row.get("undecided")
     ]
+    for row in rows:
+        if "starts" not in row:  # a supervisor knows better who is down
+            lines += [f"{row['name']} does not reach {peer} at {at}" for peer, at in row.get("unreached", {}).items()]
+    if {row["executes"] for row in rows if "executes" in row} == {False}:
+        lines.append("the service is not up at any replica: if that lasts, the leader's log says why")
     if kept := ", ".join(row["name"] for row in rows if row.get("log_kept")):
         lines.append(
             f"a restore or its drill failed at {kept}, so the log is kept: see `outlive logs` before you deploy"

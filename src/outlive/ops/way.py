@@ -7,6 +7,7 @@ from collections.abc import Coroutine
 from typing import Any, Protocol
 
 from outlive.intercept.connection import Respond
+from outlive.ops.progress import Work
 from outlive.protocols.requests import Request
 
 
@@ -48,6 +49,10 @@ class Way(Protocol):
 
     def status(self) -> dict[str, Any]:
         """Return what /status tells of it."""
+        ...
+
+    def work(self) -> Work | None:
+        """Return the long work that is under way, if any."""
         ...
 
     def give_up(self) -> None:

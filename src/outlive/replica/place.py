@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import os
 import re
-import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
-from outlive.durable import remove_tree
+from outlive.durable import copy_tree, remove_tree, sync_file_system
 from outlive.errors import StorageBroken
 
 CACHE = re.compile(r"__pycache__|\..*_cache")
@@ -36,10 +35,9 @@ class Place(NamedTuple):
             for directory, contents in ((self.directory, self.project), (self.state_dir, None)):
                 if directory is not None and (anew or not (self.lasting and directory.exists())):
                     _make(directory, contents, durable=self.lasting)
-        except (OSError, subprocess.CalledProcessError) as error:
-            why = error.stderr.strip() if isinstance(error, subprocess.CalledProcessError) else error
+        except OSError as error:
             raise StorageBroken(
-                f"the service's directory can't be made anew: {why}",
+                f"the service's directory can't be made anew: {error}",
                 "a service that still holds old state would differ from the other copies",
             ) from error
 
@@ -74,8 +72,7 @@ def _make(directory: Path, contents: Path | None, *, durable: bool) -> None:
     if contents is None:
         new.mkdir(parents=True)
     else:
-        # As a process: thousands of files copied by a thread of ours would hold up the event loop.
-        subprocess.run(["cp", "-a", contents, new], capture_output=True, text=True, check=True)
+        copy_tree(contents, new)
     if durable:
-        subprocess.run(["sync", "--file-system", new], capture_output=True, text=True, check=True)
+        sync_file_system(new)
     new.rename(directory)

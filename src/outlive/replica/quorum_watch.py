@@ -23,7 +23,8 @@ class QuorumWatch:
     def __init__(self, ordering: Ordering, on_turn: Callable[[], None]) -> None:
         self._ordering = ordering
         self._on_turn = on_turn
-        self.there = True
+        self.there: bool | None = None
+        """None until the first answer, or the first silence."""
 
     async def run(self) -> None:
         """Ask for ever; ends by being cancelled."""
@@ -35,6 +36,7 @@ class QuorumWatch:
             except TimeoutError:
                 self._turn(there=False)
                 await answered.wait()
+            if not self.there:
                 self._turn(there=True)
             await asyncio.sleep(limits.MAJORITY_WATCH_SECONDS)
 
@@ -44,6 +46,7 @@ class QuorumWatch:
         return answered
 
     def _turn(self, *, there: bool) -> None:
+        if self.there is not None or not there:
+            log.warning("a majority answers again" if there else "no majority answers")
         self.there = there
-        log.warning("a majority answers again" if there else "no majority answers")
         self._on_turn()

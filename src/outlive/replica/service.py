@@ -34,6 +34,7 @@ from outlive.replica.processes import MARK, Processes
 log = structlog.get_logger(room="replica")
 
 NOT_UP = "service does not come up"
+TELL_PORT = "have it read HOST and PORT, or give it {port} in its command"
 STRANGER = "somebody else listens on its port"
 Prepare = Callable[[], Awaitable[None]]
 """Puts the service's directory in order while nothing of the service runs."""
@@ -82,8 +83,8 @@ class ChildService:
     """A service started by `command`; `before_exec` runs in the child and ties its life to ours.
 
     Args: `place` is where it runs, prepared before each start; `processes` are all that belong to it, or are left of an
-    earlier sidecar's; `ready` is a path, if any, that answers 2xx once the service is, within `start_seconds`. For
-    `must_react`, see `lack`.
+    earlier sidecar's; `ready` is a path, if any, that answers 2xx once the service is, within `start_seconds`. If its
+    state may be `in_memory`, the end of any process that listens is its end, and it `must_react` (see `lack`).
     """
 
     def __init__(
@@ -97,7 +98,7 @@ class ChildService:
         ready: str = "",
         start_seconds: float = limits.SERVICE_START_SECONDS_MAX,
         *,
-        must_react: bool = False,
+        in_memory: bool = False,
     ) -> None:
         self.pid: int | None = None
         self.restarts = 0
@@ -105,7 +106,7 @@ class ChildService:
         self._started_at: float | None = None
         self._backoff = limits.BACKOFF_SECONDS_MIN
         self._command = command
-        self._must_react = must_react
+        self._in_memory = in_memory
         self._env = {**env, MARK: processes.name}
         self._host, self._port = split_address(address)
         self._before_exec = before_exec
@@ -128,7 +129,7 @@ class ChildService:
                 lacking = STRANGER
                 await self._reap()
             if not lacking:
-                for pid in servers:
+                for pid in places if self._in_memory else servers:
                     self._lives.add(pid)
                 self._lives.settle()
                 return
@@ -271,7 +272,7 @@ class ChildService:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._start_seconds):
                 while lacking and self._process.returncode is None:
-                    lacking = await lack(self._host, self._port, self._ready, must_react=self._must_react)
+                    lacking = await lack(self._host, self._port, self._ready, must_react=self._in_memory)
                     if lacking and asyncio.get_running_loop().time() > look_at:
                         look_at = math.inf
                         await self._tell_if_elsewhere(attempt)
@@ -281,6 +282,8 @@ class ChildService:
         """Name another place that it listens at: most often nobody told it which, and waiting won't help."""
         if elsewhere := await self._elsewhere(await self._listening()):
             self._tell_not_up(attempt, "", elsewhere)
+        elif await listens(self._host, self._port) is False:
+            log.warning("nobody listens on the service's port yet", port=self._port, hint=TELL_PORT)
 
     async def _elsewhere(self, places: Mapping[int, set[Address]]) -> str:
         """Name where its processes listen, if it can't be reached at its own address; the port may be the right one."""
@@ -302,7 +305,7 @@ class ChildService:
             return f"it {how}", "its last lines may say why" if code else "keep it in the foreground, as in a container"
         if elsewhere:
             why = f"it listens at {elsewhere}, not at {join_address(self._host, self._port)}"
-            return why, "have it read HOST and PORT, or give it {port} in its command"
+            return why, TELL_PORT
         if lacking == STRANGER:
             return lacking, "end that process; the service has to listen itself, not one that it starts elsewhere"
         return f"{lacking}, {self._start_seconds:g} s after its start", "see what it waits for, or raise start_seconds"

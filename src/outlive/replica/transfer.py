@@ -132,7 +132,7 @@ class Transfer:
     ) -> None:
         self.on_overtaken: Callable[[], None] = lambda: None
         self._channel = channel
-        self._store = store
+        self.store = store
         self._ordering = ordering
         self._applied = applied
         self._rng = rng
@@ -215,17 +215,17 @@ class Transfer:
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
 
     def _tell(self, to: tuple[ReplicaId, ...]) -> None:
-        held = self._store.held
+        held = self.store.held
         offered = (held[0].slot, held[0].index, held[0].size, held[0].hash) if held else (0, 0, 0, b"")
         self._channel.send(
-            to, CODEC.encode(Offer(self._applied(), *offered, self._store.proven, not self._ordering.writable))
+            to, CODEC.encode(Offer(self._applied(), *offered, self.store.proven, not self._ordering.writable))
         )
 
     def _on_offer(self, sender: ReplicaId, offer: Offer) -> None:
         before = self._heard.get(sender)
         self._heard[sender] = _Heard(offer, self._loop.time())
         if offer.proven <= offer.slot:  # else it trusts all without trying
-            self._store.prove(offer.proven)
+            self.store.prove(offer.proven)
         if before is None or not self._lately(before):
             self._tell((sender,))  # it has just come, and may be in need
         self._news.set()
@@ -235,14 +235,14 @@ class Transfer:
 
     def _look(self) -> None:
         """See whether a snapshot that is here leads further, or one that is not should be fetched."""
-        held = self._store.held
+        held = self.store.held
         beyond = held and held[0].slot > self._ordering.status().point
         if held and (beyond or self._beats_replay(held[0].index, held[0].size, self._applied())):
             self.on_overtaken()
         self._news.set()
 
     def _newest_slot(self) -> Slot:
-        held = self._store.held
+        held = self.store.held
         return held[0].slot if held else 0
 
     # --- serving -----------------------------------------------------------------------------------------------------
@@ -260,13 +260,13 @@ class Transfer:
     def _answer(self, ask: Ask) -> Answer:
         """Look it up; runs in a thread."""
         if isinstance(ask, AskManifest):
-            data = self._store.sealed(ask.snapshot)
+            data = self.store.sealed(ask.snapshot)
             if data is None:
                 return Missing(ask.snapshot)
             part = data[ask.offset : ask.offset + limits.SNAPSHOT_CHUNK_BYTES]
             return ManifestPart(ask.snapshot, ask.offset, len(data), part)
-        self._store.pin(ask.snapshot)
-        chunk = self._store.chunk(ask.hash)
+        self.store.pin(ask.snapshot)
+        chunk = self.store.chunk(ask.hash)
         return Missing(ask.hash) if chunk is None else ChunkData(chunk)
 
     # --- fetching ----------------------------------------------------------------------------------------------------
@@ -304,22 +304,22 @@ class Transfer:
         return max(worth, default=(0, None))[1]
 
     def _worth(self, offer: Offer) -> bool:
-        held = self._store.held
+        held = self.store.held
         newest, reached = (held[0].slot, max(held[0].index, self._applied())) if held else (0, self._applied())
-        if not offer.snapshot or offer.slot <= newest or offer.snapshot in self._store.doubted:
+        if not offer.snapshot or offer.slot <= newest or offer.snapshot in self.store.doubted:
             return False
         return newest < self._needed <= offer.slot or self._beats_replay(offer.index, offer.size, reached)
 
     def _beats_replay(self, index: Index, size: int, applied: Index) -> bool:
         """As `beats_replay`; but a copy whose service refused its snapshot must be left to the log."""
-        return not self._store.doubted and beats_replay(index, size, applied)
+        return not self.store.doubted and beats_replay(index, size, applied)
 
     async def _fetch(self, source: ReplicaId, offer: Offer) -> Snapshot:
         while not self._inbox.empty():
             self._inbox.get_nowait()  # answers to an earlier transfer
         sealed = await self._manifest(source, offer)
         self._check(await asyncio.to_thread(unseal, sealed), offer)
-        self._partial = partial = await asyncio.to_thread(self._store.begin, sealed)
+        self._partial = partial = await asyncio.to_thread(self.store.begin, sealed)
         order = dict.fromkeys(chunk.hash for chunk in partial.manifest.chunks if chunk.hash in partial.missing)
         requests = ChunkRequests(order, self._rng)
         log.info("fetching snapshot", index=partial.index, chunks=len(partial.places), missing=len(order))
@@ -332,7 +332,7 @@ class Transfer:
                 self._wait_no_longer(requests)
             else:
                 await self._take(requests, partial, sender, answer)
-        return await asyncio.to_thread(self._store.finish, partial)
+        return await asyncio.to_thread(self.store.finish, partial)
 
     async def _manifest(self, source: ReplicaId, offer: Offer) -> bytes:
         """Fetch a sealed manifest, part by part."""

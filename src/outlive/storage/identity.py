@@ -171,12 +171,21 @@ def claim(directory: Path, identity: Identity, mode: Mode) -> Claim:
         raise
 
 
+def claimed_epoch(directory: Path) -> int:
+    """Return the epoch of a directory. Raises as `claimed_mode`."""
+    return _claimed(directory).epoch
+
+
 def claimed_mode(directory: Path) -> Mode:
     """Return the storage mode in which a directory is used. Raises `IdentityRefused` if it was never claimed."""
+    return _claimed(directory).mode
+
+
+def _claimed(directory: Path) -> _Marker:
     marker = _read_marker(directory)
     if marker is None:
         raise IdentityRefused(f"{directory}: holds no replica's data", "give the data directory of a replica")
-    return marker.mode
+    return marker
 
 
 def _lock(directory: Path) -> int:

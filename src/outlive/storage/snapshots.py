@@ -261,6 +261,11 @@ class SnapshotWriter:
         self._size = 0
         self._unsynced: int | None = None
 
+    @property
+    def written(self) -> int:
+        """Bytes so far; 0 once it has ended."""
+        return 0 if self._file.closed else self._size
+
     def write(self, data: bytes) -> None:
         """Take more of the present part. Raises `Misbehaviour` when there is too much of it."""
         self._size += len(data)
@@ -333,6 +338,7 @@ class SnapshotStore:
         self._pins: dict[bytes, float] = {}
         """Manifest hash -> when a peer last asked for it."""
         self._numbers = itertools.count()
+        self._writer: SnapshotWriter | None = None
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)  # it holds all of the state
         for draft in directory.glob(f"*{NEW}"):
             draft.unlink()
@@ -411,7 +417,13 @@ class SnapshotStore:
 
     def writer(self) -> SnapshotWriter:
         """Begin a snapshot."""
-        return SnapshotWriter(self, self._directory / f"{next(self._numbers)}{NEW}")
+        self._writer = writer = SnapshotWriter(self, self._directory / f"{next(self._numbers)}{NEW}")
+        return writer
+
+    @property
+    def written(self) -> int:
+        """Bytes of the snapshot that is being written."""
+        return self._writer.written if self._writer else 0
 
     def begin(self, data: bytes) -> Partial:
         """Begin, or go on with, fetching the snapshot of a sealed manifest; what is here already is not missing.

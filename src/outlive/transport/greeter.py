@@ -16,7 +16,7 @@ from outlive.errors import IdentityRefused, Misbehaviour, Misuse
 from outlive.limits import REFUSAL_CHARACTERS_MAX, REPLICAS_MAX
 from outlive.transport import StoreFacts
 from outlive.transport.acquaintances import Acquaintances, Unwelcome
-from outlive.transport.tls import replica_uri
+from outlive.transport.tls import ANY_REPLICA, replica_uri
 from outlive.types import ReplicaId
 from outlive.wire import WIRE_MAGIC, WIRE_VERSION, Channel, Hello, Refusal, encode_frame
 
@@ -103,7 +103,7 @@ class Greeter:
         if certified is None:
             return
         name = replica_uri(hello.cluster, ReplicaId(hello.sender))
-        if name not in certified:
+        if certified.isdisjoint((name, ANY_REPLICA)):
             shown = ", ".join(sorted(certified)) or "no URI"
             raise _stranger(f"peer says that it is {name}, its certificate names {shown}")
 

@@ -181,7 +181,8 @@ class Link:
                 pause = min(2 * pause, RECONNECT_SECONDS_MAX)
                 if loop.time() > warn_at:
                     warn_at = math.inf
-                    log.warning("peer is not reached", peer=self.replica, address=self._address, why=self._trouble)
+                    facts = {"peer": self.replica, "address": self._address, "why": self._trouble}
+                    log.warning("peer is not reached", **facts, hint="start it, or open that port in the firewall")
                 self._move()
             await asyncio.sleep(self._rng.uniform(0, pause))
 

@@ -29,6 +29,8 @@ from outlive.types import ReplicaId
 
 log = structlog.get_logger(room="transport")
 
+ANY_REPLICA = "replica.outlive.invalid"
+"""A DNS name in the certificate of a host, whose replica number changes. Helm can't put a URI there."""
 _RENEW = "renew it with `outlive tls renew`, or make a set with `outlive tls init`"
 
 
@@ -51,9 +53,9 @@ def replica_uri(cluster: str, replica: ReplicaId) -> str:
 
 
 def certified_uris(certificate: object) -> frozenset[str]:
-    """Return the URIs in the other end's certificate, as `getpeercert` gives it."""
+    """Return the URIs, and ANY_REPLICA, in the other end's certificate, as `getpeercert` gives it."""
     names = cast("dict[str, tuple[tuple[str, str], ...]]", certificate).get("subjectAltName", ())
-    return frozenset(value for kind, value in names if kind == "URI")
+    return frozenset(value for kind, value in names if kind == "URI" or value == ANY_REPLICA)
 
 
 def handshake_fault(error: ssl.SSLError) -> str:
@@ -130,7 +132,8 @@ def _contexts(files: TlsFiles) -> tuple[ssl.SSLContext, ssl.SSLContext, float]:
     try:
         own = _shake_hands(server, client)
     except ssl.SSLError as error:
-        raise Misuse(f"{handshake_fault(error)} - {files.cert}, authority {files.ca}", _RENEW) from error
+        hint = f"check the clock, which says {_date(time.time())}" if "not yet valid" in str(error) else _RENEW
+        raise Misuse(f"{handshake_fault(error)} - {files.cert}, authority {files.ca}", hint) from error
     return server, client, float(ssl.cert_time_to_seconds(cast("str", own["notAfter"])))
 
 

@@ -143,8 +143,8 @@ ORPHAN = rewritten(Executor, "run", ("await asyncio.to_thread(self._processes.ki
 RESET = rewritten(
     Executor,
     "_copy_image",
-    ("remove_tree(work)", ""),
-    ("if subprocess", "if not work.exists() and subprocess"),
+    ("empty_directory(work)", ""),
+    ("copy_tree(", "work.exists() or copy_tree("),
 )
 
 

@@ -1,0 +1,131 @@
+"""The verbs that ask how a cluster is, here or elsewhere: `status`, `wait` and `doctor`."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+import time
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+import msgspec
+import typer
+
+from outlive.config import RunConfig
+from outlive.errors import Misuse, NetworkRefused
+from outlive.ops import checks, client, view
+from outlive.ops.checks import Finding, finding
+from outlive.ops.hosts.others import Others
+from outlive.ops.options import Admin, Color, DataDir, Format, Listener, ProjectFile, Tls, listener, settings
+
+PAUSE_SECONDS = 0.5
+GATHER_SECONDS_MAX = 15.0
+"""A host asks all others before it answers."""
+
+
+def status(
+    data_dir: DataDir = None,
+    admin: Admin = None,
+    tls: Tls = None,
+    output_format: Format = "table",
+    color: Color = "auto",
+) -> None:
+    """Show the cluster: role, applied index, lag, digest and state of every replica."""
+    answer = _cluster(listener(data_dir, admin, tls))
+    if output_format == "json":
+        print(json.dumps(answer, indent=2))
+        return
+    console = view.console(color, talk=False)
+    console.print(view.table(answer["replicas"]))
+    for line in (*view.progress(answer["replicas"]), *view.troubles(answer["replicas"])):
+        console.print(line, markup=False, soft_wrap=True)
+
+
+def wait(
+    condition: Annotated[Literal["ready"], typer.Option("--for", help="What every replica has to be.")] = "ready",
+    timeout: Annotated[float, typer.Option(min=0, help="Give up after so many seconds.")] = 120,
+    data_dir: DataDir = None,
+    admin: Admin = None,
+    tls: Tls = None,
+) -> None:
+    """Wait until every replica is ready, and say meanwhile what is missing."""
+    deadline, said = time.monotonic() + timeout, ""
+    while missing := _missing(condition, data_dir, admin, tls):
+        if time.monotonic() > deadline:
+            raise NetworkRefused(f"not {condition} after {timeout:g} s: {missing}", "see `outlive doctor`")
+        if missing != said:
+            print(said := missing, file=sys.stderr)
+        time.sleep(PAUSE_SECONDS)
+
+
+def doctor(
+    command: Annotated[list[str] | None, typer.Argument(help="A service to try, after --.")] = None,
+    write: Annotated[str, typer.Option(help="Shell command that writes {word} to it at {port}, or fails.")] = "",
+    read: Annotated[str, typer.Option(help="Shell command that prints what was written: all, or {word}.")] = "",
+    files: Annotated[str, typer.Option(help="Directory that the service writes.", show_default="found out")] = "",
+    protocol: Annotated[Literal["http", "tcp"], typer.Option(help="Protocol that clients speak.")] = "http",
+    pre: Annotated[bool, typer.Option("--pre", help="Check this machine before a start.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print the findings as JSON.")] = False,
+    file: ProjectFile = None,
+    data_dir: DataDir = None,
+    admin: Admin = None,
+    tls: Tls = None,
+    color: Color = "auto",
+) -> int:
+    """Check a living cluster, or a machine before a start. Given a service, find out which way fits it."""
+    if command and not pre:
+        from outlive.ops.doctor import Commands, Doctor
+
+        if not (write and read):
+            raise Misuse("a service is tried by --write and --read - command line", "see `outlive doctor --help`")
+        options = ["--protocol", protocol] if protocol != "http" else []
+        return Doctor(view.console(color, talk=False), command, Commands(write, read), files, options).run()
+    flags = {"command": command or None, "files": files or None, "data_dir": data_dir and str(data_dir)}
+    run = settings(flags, file).run
+    found = _before_start(run) if pre else _living(run, listener(data_dir, admin, tls, file))
+    print(msgspec.json.format(msgspec.json.encode(found).decode()) if as_json else "\n".join(map(str, found)))
+    return int(any(one.level == "failure" for one in found))
+
+
+def tell_failures(run: RunConfig, known: str = "") -> None:
+    """After a start has failed, print what else is wrong with this machine."""
+    for one in checks.of_machine(run):
+        if one.level == "failure" and one.what != known:
+            print(one, file=sys.stderr)
+
+
+def _cluster(at: Listener) -> dict[str, Any]:
+    """Return the status of all replicas that a listener knows. A bare sidecar knows only its own."""
+    answer = client.ask(f"{at.url}/status", seconds=GATHER_SECONDS_MAX, tls=at.tls)
+    if "seat" in answer:
+        return client.ask(f"{at.url}/cluster/status", seconds=GATHER_SECONDS_MAX, tls=at.tls)
+    return answer if "replicas" in answer else {"replicas": [answer]}
+
+
+def _missing(state: str, data_dir: Path | None, admin: str | None, tls: Path | None) -> str:
+    try:
+        rows = _cluster(listener(data_dir, admin, tls))["replicas"]
+    except NetworkRefused as error:
+        return error.what
+    late = [row for row in rows if row["state"] != state]
+    return "; ".join(f"{row['name']} {row.get('progress') or 'is ' + row['state']}" for row in late)
+
+
+def _before_start(run: RunConfig) -> list[Finding]:
+    found = [*checks.before_start(run)]
+    others = [host for host in run.host.hosts if host != run.host.name]
+    if others and not any(one.check == "certificate" and one.level == "failure" for one in found):
+        found += asyncio.run(Others(run).check(others, away="warning"))  # they may not have started either
+    return found
+
+
+def _living(run: RunConfig, at: Listener) -> list[Finding]:
+    rows, hint = _cluster(at)["replicas"], "its log says why"
+    found = [finding(row["name"], row["state"], hint, ok=row["state"] == "ready", otherwise="failure") for row in rows]
+    found += [Finding("cluster", "failure", trouble, "see the log") for trouble in view.troubles(rows)]
+    if not any("seat" in row for row in rows):
+        return [*found, *checks.of_machine(run)]
+    for row in client.ask(f"{at.url}/cluster/checks", seconds=GATHER_SECONDS_MAX, tls=at.tls)["replicas"]:
+        found += [Finding(**one | {"host": row["name"]}) for one in row.get("findings", ())]
+    return found

@@ -1,0 +1,87 @@
+"""How a host with an empty disk becomes a member.
+
+An empty disk does not tell a first start from a loss. A replica that forgot its votes must never vote again under its
+old number, and two such must never found a second cluster. So the host asks the others:
+
+    all hosts answer, and all are empty     the first one founds the cluster, with the tokens of these very disks
+    its token is among the founders         it takes that founder's number
+    there is a cluster without its token    the member that was at its address is removed, and it gets a new number
+    anything else                           it waits, and says for what
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Sequence
+
+from outlive import limits
+from outlive.errors import Misuse
+from outlive.ops.hosts.others import OTHER_CLUSTER, Others, Row
+from outlive.ops.hosts.seat import Seat
+
+
+async def try_to_join(seat: Seat, me: str, hosts: Sequence[str], others: Others) -> Seat:
+    """Return the seat of a member. Raises OutliveError if it is too early; then it is safe to try again."""
+    rows = await others.rows(hosts)
+    _refuse_strangers(seat, me, rows)
+    seated = [row for row in rows if "seat" in row and row["seat"]["replica"]]
+    if not seated:
+        return _found(seat, me, rows, others)
+    theirs = Seat(**seated[0]["seat"])
+    if seat.token in theirs.founders:
+        return seat.as_founder(theirs.cluster, theirs.founders)
+    leaders = [row for row in seated if row.get("leader")]
+    if not leaders:
+        raise Misuse("the cluster has no leader that could take this host in", "start a majority of its hosts")
+    newest = max(leaders, key=lambda row: (row["members"]["version"], row["role"] == "leader"))
+    return await _replace(seat, others.peer_address(me), newest, others)
+
+
+def was_removed(seat: Seat, rows: Sequence[Row]) -> bool:
+    """Say whether the cluster has gone on without this member: a host that has a majority says so."""
+    views = (row["members"] for row in rows if row["state"] == "ready" and row.get("cluster") == seat.cluster)
+    return any(seat.replica <= view["last_id"] and str(seat.replica) not in _addresses(view) for view in views)
+
+
+def _refuse_strangers(seat: Seat, me: str, rows: Sequence[Row]) -> None:
+    seats = {row["host"]: Seat(**row["seat"]) for row in rows if "seat" in row}
+    if me not in seats or seats[me].token != seat.token:  # or it would remove a living member as its own former life
+        raise Misuse(f"the name {me} does not lead to this host", "check host.name, and what it resolves to")
+    clusters = {one.cluster for one in seats.values()} - {""}
+    if len(clusters) > 1 or any(one.name != seat.name for one in seats.values()):
+        named = ", ".join(f"{host} to {one.cluster or one.name}" for host, one in seats.items())
+        raise Misuse(f"the hosts belong to different clusters: {named}", OTHER_CLUSTER)
+
+
+def _found(seat: Seat, me: str, rows: Sequence[Row], others: Others) -> Seat:
+    if silent := [row["host"] for row in rows if "seat" not in row]:
+        raise Misuse(f"no answer from {', '.join(silent)}", "a first start needs all hosts: one may have the data")
+    if rows[0]["host"] != me:
+        raise Misuse(f"{rows[0]['host']} has not founded the cluster yet", "see its log")
+    founders = {row["seat"]["token"]: others.peer_address(row["host"]) for row in rows}
+    if len(founders) < len(rows):
+        raise Misuse("two names lead to one host, or its disk was copied", "give each host an empty data_dir")
+    return seat.as_founder(f"{seat.name}-{secrets.token_hex(4)}", founders)
+
+
+async def _replace(seat: Seat, address: str, at: Row, others: Others) -> Seat:
+    """Only a number that this very request was given is safe to take. One whose answer was lost is removed again."""
+    members = at["members"]
+    for number, theirs in _addresses(members).items():
+        if theirs == address:
+            members = await _change(at["host"], members, {"remove": {"replica": int(number)}}, others)
+    replica = members["last_id"] + 1
+    await _change(at["host"], members, {"add": {"replica": replica, "address": address}}, others)
+    peers = {number: theirs for number, theirs in _addresses(members).items() if theirs != address}
+    return Seat(**at["seat"] | {"token": seat.token, "replica": replica, "peers": peers | {str(replica): address}})
+
+
+async def _change(host: str, members: Row, wish: Row, others: Others) -> Row:
+    fields = {"If-Match": f'"{members["version"]}"'}
+    return await others.ask(
+        host, "/members", method="POST", seconds=limits.CHANGE_SECONDS_MAX + 1, body=wish, fields=fields
+    )
+
+
+def _addresses(members: Row) -> dict[str, str]:
+    return {str(member["replica"]): member["address"] for member in members["members"]}

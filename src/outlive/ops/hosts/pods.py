@@ -1,0 +1,139 @@
+"""Keeps the members in step with the pods of a StatefulSet.
+
+Kubernetes never replaces such a pod on a dead node, since it can't know that the pod has stopped. We can make that
+irrelevant: first the member is removed through the log, and only then is its pod deleted by force. The other way round,
+two living pods could have one identity.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from datetime import datetime
+
+import structlog
+
+from outlive import limits
+from outlive.addresses import split_address
+from outlive.config import HostConfig
+from outlive.consensus.core import Change
+from outlive.errors import OutliveError
+from outlive.ops.hosts.kubernetes import Kubernetes, Object
+from outlive.ordering import Ordering
+from outlive.transport import Transport
+from outlive.types import ReplicaId
+
+log = structlog.get_logger(room="hosts")
+
+LOOK_SECONDS = 2.0
+LEAVE_SECONDS_MAX = 15.0
+"""With the drain, this has to fit in the pod's grace period."""
+CLAIMS = "persistentvolumeclaims"
+
+
+class Pods:
+    """The StatefulSet, as one of its pods sees it. A host's name is its pod's, a dot, and the headless Service's."""
+
+    def __init__(self, host: HostConfig) -> None:
+        self._api = Kubernetes()
+        self._set = host.stateful_set
+        self._me, _, self._domain = host.name.partition(".")
+        self._lost_after = host.lost_after
+        self._silent_since: dict[ReplicaId, float] = {}
+
+    async def hosts(self) -> list[str]:
+        """Return the names of the hosts that there should be. Raises OutliveError."""
+        return [f"{pod}.{self._domain}" for pod in await self._wanted()]
+
+    async def leave(self, ordering: Ordering, me: ReplicaId) -> None:
+        """Leave the cluster if the set was scaled down below this pod. Scaling to 0 only stops it."""
+        try:
+            async with asyncio.timeout(LEAVE_SECONDS_MAX):
+                wanted = await self._wanted()
+                while wanted and self._me not in wanted and await _remove(ordering, me):
+                    await asyncio.sleep(limits.REPROPOSE_SECONDS)
+        except (OutliveError, TimeoutError) as error:
+            log.warning("stays a member", why=str(error) or "no leader has removed it in time")
+
+    async def heal(self, ordering: Ordering, mesh: Transport) -> None:
+        """Replace lost pods while this replica leads; ends by being cancelled."""
+        while True:
+            await asyncio.sleep(LOOK_SECONDS)
+            overdue = self._overdue(ordering, mesh)
+            if ordering.status().role == "leader":
+                try:
+                    await self._heal(ordering, overdue)
+                except OutliveError as error:
+                    log.warning("lost pods can't be replaced now", why=error.what)
+
+    def _overdue(self, ordering: Ordering, mesh: Transport) -> list[ReplicaId]:
+        now = asyncio.get_running_loop().time()
+        silent = {member for member, pod in _pods_of(ordering).items() if pod != self._me} - mesh.connected()
+        self._silent_since = {member: self._silent_since.get(member, now) for member in silent}
+        return [member for member, since in self._silent_since.items() if now - since >= self._lost_after]
+
+    async def _heal(self, ordering: Ordering, overdue: list[ReplicaId]) -> None:
+        pods, wanted = _pods_of(ordering), await self._wanted()
+        for member in overdue if wanted else ():
+            if pods[member] not in wanted or _is_stuck(await self._api.get("pods", pods[member])):
+                refusal = await _remove(ordering, member)
+                event = "a lost member can't be removed" if refusal else "a lost member was removed"
+                log.warning(event, member=f"r{member}", pod=pods[member], why=refusal)
+        for name in {*wanted} - {*_pods_of(ordering).values()}:
+            await self._free(ordering, name)
+
+    async def _free(self, ordering: Ordering, name: str) -> None:
+        """Clear the way for a pod that is no member."""
+        pod, claim = await self._api.get("pods", name), await self._api.get(CLAIMS, f"data-{name}")
+        if pod is None or not _is_stuck(pod) or not await _is_no_member(ordering, name):
+            return
+        if "deletionTimestamp" in pod["metadata"]:
+            log.warning("deletes a lost pod by force", pod=name)
+            await self._api.delete("pods", pod, force=True)
+        elif claim is not None and _holds_back(claim, pod):
+            log.warning("deletes a claim that ties a pod to a lost node", pod=name)
+            await self._api.delete(CLAIMS, claim)
+            await self._api.delete("pods", pod)
+
+    async def _wanted(self) -> list[str]:
+        found = await self._api.get("statefulsets", self._set)
+        count = min(found["spec"]["replicas"], limits.REPLICAS_MAX) if found else 0
+        return [f"{self._set}-{ordinal}" for ordinal in range(count)]
+
+
+def _pods_of(ordering: Ordering) -> dict[ReplicaId, str]:
+    return {member: split_address(address)[0].partition(".")[0] for member, address in ordering.membership.addresses}
+
+
+def _is_stuck(pod: Object | None) -> bool:
+    """Say whether a pod is being deleted, or fits on no node. One that merely keeps crashing still has its data."""
+    if pod is None:
+        return False
+    reasons = (condition.get("reason") for condition in pod["status"].get("conditions", ()))
+    return "deletionTimestamp" in pod["metadata"] or "Unschedulable" in reasons
+
+
+def _holds_back(claim: Object, pod: Object) -> bool:
+    """Say whether a pod that fits on no node has inherited a volume. A new claim would only be made again and again."""
+    claimed, made = (datetime.fromisoformat(one["metadata"]["creationTimestamp"]) for one in (claim, pod))
+    return claim["status"].get("phase") == "Bound" and (made - claimed).total_seconds() > LOOK_SECONDS
+
+
+async def _is_no_member(ordering: Ordering, pod: str) -> bool:
+    """Ask a majority first: a deposed leader may not know that the pod has joined."""
+    points: asyncio.Queue[int] = asyncio.Queue()
+    ordering.read_barrier(points.put_nowait)
+    point = await points.get()
+    while ordering.status().point < point:
+        await asyncio.sleep(limits.TICK_SECONDS)
+    return pod not in _pods_of(ordering).values()
+
+
+async def _remove(ordering: Ordering, member: ReplicaId) -> str:
+    """Return why a member was not removed; nothing if it was."""
+    answers: asyncio.Queue[str] = asyncio.Queue()
+    ordering.change(Change(member, None), answers.put_nowait)
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(limits.CHANGE_SECONDS_MAX):
+            return await answers.get()
+    return "no leader has answered"

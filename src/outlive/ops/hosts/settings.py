@@ -1,0 +1,95 @@
+"""From a host's settings to those of its sidecar, with all that is refused before the host joins anything."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import msgspec
+
+from outlive.addresses import is_loopback, join_address
+from outlive.config import RunConfig, SidecarConfig, TlsConfig, data_directory
+from outlive.durable import replace_file
+from outlive.errors import IdentityRefused, Misuse
+from outlive.ops import layout
+from outlive.ops.hosts.seat import Seat
+from outlive.ops.layout import Layout
+from outlive.ops.project import WORK, Project
+from outlive.ops.version import Version
+from outlive.storage.identity import MARKER_NAME
+from outlive.transport.tls import TlsFiles
+
+VERSION = "version.json"
+
+
+class Served(msgspec.Struct, frozen=True):
+    """What has written the log here."""
+
+    by_files: bool
+    version: Version
+
+
+def refuse_wrong(run: RunConfig) -> None:
+    """Raise Misuse unless these are the settings of a host, and it can start."""
+    host = run.host
+    if not (host.cluster and host.name and (host.stateful_set or host.name in host.hosts)):
+        what = "host.cluster is missing, or host.name is not among host.hosts - settings"
+        raise Misuse(what, "`outlive machines init` writes them; on one machine, use `outlive run`")
+    if not (host.tls or host.insecure or is_loopback(host.listen)):
+        raise Misuse("hosts would talk in the clear - host.tls", "set it, or host.insecure if the network is yours")
+    numbers = [0, run.port, run.app_port, run.admin_port, run.admin_port + 1, host.peer_port, host.gate_port]
+    if len({*numbers}) < len(numbers):
+        raise Misuse("a port is 0, or is given twice - settings", "a host also uses admin_port + 1 and peer_port + 1")
+    if run.storage == "memory":
+        raise Misuse("a host could never start a second time - storage", 'use "sync" or "async"')
+    layout.refuse_missing_program(run.command)
+
+
+def lay_out(run: RunConfig) -> Layout:
+    """Copy the project, as `outlive run` does. Raises Misuse, IdentityRefused and OSError."""
+    home, here, mounted = data_directory(run), Path.cwd(), run.host.mounted
+    files = layout.files_directory(run)
+    if mounted and not (os.path.isdir(mounted) and (home / WORK).is_dir() and (home / WORK).samefile(mounted)):
+        raise Misuse(f"{home / WORK} is not mounted at {mounted} - host.mounted", "nothing there would be replicated")
+    in_place = bool(mounted) or here == Path("/")
+    if not in_place and home.is_relative_to(here):
+        raise Misuse(f"the data directory is inside the project - {home}", "give a data_dir elsewhere")
+    project = None if in_place else Project(here, large=run.copy, files=files)
+    layout.refuse_unreached_files(run, project)
+    digests = project.copy(home / "project") if project else {}
+    _admit(run, Served(bool(files), Version(run.command, digests | {"host.version": run.host.version})), home / "data")
+    return Layout(home, home, project, home / "project")
+
+
+def _admit(run: RunConfig, now: Served, data: Path) -> None:
+    """Record what is served. Raises IdentityRefused if it would execute the log here by other rules."""
+    if (data / MARKER_NAME).exists() and (data / VERSION).exists():
+        before = msgspec.json.decode((data / VERSION).read_bytes(), type=Served)
+        if before.by_files != now.by_files:
+            raise IdentityRefused(f"the log here is of the other way to replicate - {data}", "set files as before")
+        if before != now and not (now.by_files or run.host.keep_log):
+            what = f"{before.version.change_to(now.version)}: answered writes could vanish in a replay - {data}"
+            raise IdentityRefused(what, "undo the change; if it answers old requests alike, set host.keep_log")
+    replace_file(data / VERSION, msgspec.json.encode(now))
+
+
+def sidecar_config(run: RunConfig, directories: Layout, seat: Seat) -> SidecarConfig:
+    """Return the settings of this host's sidecar."""
+    host = run.host
+    return layout.sidecar_config(
+        run,
+        directories,
+        run.app_port,
+        join_address(host.ip or host.name, host.gate_port),
+        cluster=seat.cluster,
+        replica=seat.replica,
+        epoch=seat.epoch,
+        peers=seat.peers,
+        founders=None if seat.token in seat.founders else [],
+        listen=host.listen,
+        ip=host.ip,
+        client=join_address(host.listen, run.port),
+        admin=join_address(host.listen, run.admin_port),
+        tls=TlsConfig(*map(str, TlsFiles.of(Path(host.tls), "replica"))) if host.tls else None,
+        insecure=host.insecure,
+    )

@@ -1,0 +1,130 @@
+"""From the settings of a project to those of one sidecar: where its service runs, and on which files."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+
+from outlive.config import AppConfig, FilesConfig, RunConfig, SidecarConfig, child_environment
+from outlive.errors import Misuse
+from outlive.ops.ports import HOST
+from outlive.ops.project import WORK, Project, own_words
+
+SHARED = (
+    *("consensus", "storage", "state", "routes", "http", "answers"),
+    *("call_seconds", "ignored_fields", "request_seconds", "loop"),
+)
+"""Settings that a sidecar takes as they are."""
+
+
+class Layout(NamedTuple):
+    """The directories of one replica."""
+
+    home: Path
+    seen: Path
+    """Where its service finds `home`."""
+    project: Project | None
+    """None if the service runs in our own working directory."""
+    copy: Path
+    """The project as it was at the start."""
+
+    @property
+    def root(self) -> Path:
+        """The user's directory."""
+        return self.project.root if self.project else Path.cwd()
+
+    @property
+    def whole(self) -> bool:
+        """Whether all of the project is replicated."""
+        return self.project is not None and self.project.whole
+
+    @property
+    def place(self) -> str:
+        """The service's working directory."""
+        if self.project is None or (self.whole and self.seen != self.home):
+            return str(self.root)
+        return str(self.seen / (WORK if self.whole else "place"))
+
+    def words(self, words: list[str], port: int) -> list[str]:
+        """Return a command line with this replica's port and directories."""
+        return own_words(words, port, self.seen, self.root, self.place)
+
+
+def sidecar_config(run: RunConfig, layout: Layout, app_port: int, gate: str, **identity: Any) -> SidecarConfig:
+    """Return the settings of one sidecar. `identity` has those that say who it is, and where it listens."""
+    capture, restore = (layout.words(words, app_port) for words in (run.snapshot.capture, run.snapshot.restore))
+    return SidecarConfig(
+        data_dir=str(layout.home / "data"),
+        files=_files_config(run, layout, gate),
+        app=_app_config(run, layout, app_port),
+        snapshot=msgspec.structs.replace(run.snapshot, capture=capture, restore=restore),
+        **{key: getattr(run, key) for key in SHARED},
+        **identity,
+    )
+
+
+def _app_config(run: RunConfig, layout: Layout, port: int) -> AppConfig:
+    copied = layout.project is not None and not layout.whole
+    return AppConfig(
+        address=f"{HOST}:{port}",
+        command=layout.words(run.command, port),
+        env=layout.project.variables(child_environment({}), layout.place) if layout.project else {},
+        ready=run.ready,
+        start_seconds=run.start_seconds,
+        pipeline=run.pipeline,
+        state_dir=str(layout.seen / "app"),
+        place=layout.place if copied else None,
+        project=str(layout.copy) if copied else None,
+        home=None if layout.seen == layout.home else str(layout.home),
+    )
+
+
+def _files_config(run: RunConfig, layout: Layout, gate: str) -> FilesConfig | None:
+    own = files_directory(run)
+    if own is None:
+        return None
+    return FilesConfig(
+        own=str(layout.copy if layout.whole else own),
+        work=str(layout.seen / WORK),
+        project=str(layout.root),
+        shown=layout.place if layout.whole else "",
+        link=str(Path(layout.place) / link) if layout.project and (link := layout.project.link_to_files) else "",
+        mounted=run.host.mounted,
+        gate=gate,
+        protocol=run.protocol,
+        own_is_shared=not run.host.hosts,  # the replicas of a run share a machine, and pods share an image
+    )
+
+
+def files_directory(run: RunConfig) -> Path | None:
+    """Return the directory that is replicated, if one is; it may be the whole project. Raises Misuse if it is none."""
+    if not run.files:
+        return None
+    directory = Path(os.path.abspath(Path(run.files).expanduser()))
+    if not directory.is_dir():
+        raise Misuse(f"no such directory: {run.files} - --files", "make it, or name the one that the service writes to")
+    if os.fsencode(directory).decode(errors="replace") != str(directory):
+        raise Misuse(f"its name is not UTF-8: {directory} - --files", "give it another name, or start elsewhere")
+    if directory in Path.cwd().parents:
+        raise Misuse(f"{run.files} holds the project - --files", "name the directory that the service writes to")
+    return directory
+
+
+def refuse_unreached_files(run: RunConfig, project: Project | None) -> None:
+    """Raise Misuse if nothing leads the service to its working copy. It would write where nothing is replicated."""
+    in_project = project is not None and (project.whole or project.link_to_files)
+    if run.files and not (in_project or run.host.mounted or any("{files}" in word for word in run.command)):
+        what = f"{run.files} is no part of the project, so the service would not find its copy - --files"
+        raise Misuse(what, "write {files} where the command names the directory, as in `env DATA={files} ./app`")
+
+
+def refuse_missing_program(command: list[str]) -> None:
+    """Raise Misuse unless the service's program can be started."""
+    if not command:
+        raise Misuse("no service to run - command line", "end it with `-- CMD`, or set command in outlive.toml")
+    if shutil.which(command[0]) is None:
+        raise Misuse(f"no such program: {command[0]} - command line", "check the name, or give its path")

@@ -1,0 +1,78 @@
+"""How far long work has got: a replay, a snapshot, or a transfer."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import NamedTuple
+
+import structlog
+
+from outlive import limits
+from outlive.replica.transfer import Transfer
+
+log = structlog.get_logger(room="sidecar")
+
+SAMPLE_SECONDS = 1.0
+SAMPLES = 5
+"""The rate is measured over so many, and one of so many is logged."""
+MIB = 1024 * 1024
+
+
+class Work(NamedTuple):
+    """What a replica is busy with."""
+
+    what: str
+    unit: str
+    done: float
+    """From any origin: only its growth counts."""
+    left: float
+    """0 if that is not known."""
+
+
+def work_of(transfer: Transfer | None, applied: int, behind: int) -> Work | None:
+    """Return the work that holds a replica up the most."""
+    if transfer is not None:
+        if missing := transfer.statistics().chunks_missing * limits.SNAPSHOT_CHUNK_BYTES / MIB:
+            return Work("fetches a snapshot", "MiB", -missing, missing)
+        if written := transfer.store.written:
+            expected = max((snapshot.size for snapshot in transfer.store.held), default=0)
+            return Work("takes a snapshot", "MiB", written / MIB, max(0, expected - written) / MIB)
+    return Work("replays the log", "commands", applied, behind) if behind else None
+
+
+class Progress:
+    """Samples `look`, and keeps a line about it."""
+
+    def __init__(self, look: Callable[[], Work | None]) -> None:
+        self.line = ""
+        """Empty unless the same work was seen twice in a row."""
+        self._look = look
+        self._samples: deque[tuple[float, Work]] = deque(maxlen=SAMPLES)
+
+    async def run(self) -> None:
+        """Sample for ever; ends by being cancelled."""
+        while True:
+            for _ in range(SAMPLES):
+                await asyncio.sleep(SAMPLE_SECONDS)
+                self.sample(asyncio.get_running_loop().time())
+            if self.line:
+                log.info("progress", work=self.line)
+
+    def sample(self, now: float) -> None:
+        """Look once."""
+        work, self.line = self._look(), ""
+        if work is None or any(old.what != work.what or old.done > work.done for _, old in self._samples):
+            self._samples.clear()
+        if work is not None:
+            if self._samples:
+                then, first = self._samples[0]
+                self.line = _line(work, (work.done - first.done) / (now - then))
+            self._samples.append((now, work))
+
+
+def _line(work: Work, rate: float) -> str:
+    left = f", {work.left:,.0f} left" if work.left else ""
+    time = f", about {work.left / rate:,.0f} s" if work.left and rate else ""
+    return f"{work.what}: {rate:,.1f} {work.unit}/s{left}{time}"

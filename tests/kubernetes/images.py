@@ -1,0 +1,84 @@
+"""The images of the tests, built without a registry of images: `python -m tests.kubernetes.images`.
+
+Debian's is made from its packages. The others are built from the Containerfiles that ship.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from pathlib import Path
+
+from tests.faults.network import run
+from tests.services.harness import node_modules
+from tests.services.subjects import CACHE
+
+from outlive import __version__
+
+HERE = Path(__file__).parent
+ROOT = HERE.parents[1]
+HOME = CACHE / "outlive-tests"
+BASE, PAUSE, POCKETBASE, SERVICES = (f"localhost/{name}:1" for name in ("debian", "pause", "pocketbase", "services"))
+OUTLIVE, COUNTER = (f"localhost/{name}:{__version__}" for name in ("outlive", "counter"))
+TOOLS = ("podman", "podman-compose", "runc", "netavark", "aardvark-dns", "iptables", "catatonit", "mmdebstrap")
+CLUSTER = ("kubernetes", "containerd", "containernetworking-plugins", "nft", "ip", "openssl")
+SETTINGS = (f"CONTAINERS_CONF={HERE / 'containers.conf'}", f"CONTAINERS_STORAGE_CONF={HOME / 'storage.conf'}")
+"""For `env`: podman keeps nothing among the machine's own images."""
+LENT = {
+    "/etc/pip.conf": "/etc/pip.conf",
+    "/etc/ssl/certs/ca-certificates.crt": "/usr/local/share/ca-certificates/a.crt",
+}
+"""A build reaches the registries of packages as this machine does."""
+
+
+def podman(*words: object, text: str = "") -> str:
+    return run("env", *SETTINGS, "podman", *map(str, words), text=text)
+
+
+def build(name: str, file: Path, context: Path) -> None:
+    lent = [f"--volume={source}:{to}:ro" for source, to in LENT.items() if os.path.exists(source)]
+    podman(
+        "build", "--network=host", "--pull-never", f"--build-arg=BASE={BASE}", *lent, "-f", file, "-t", name, context
+    )
+
+
+def build_of(name: str, base: str, files: dict[str, Path], last_line: str = "") -> None:
+    """Build an image that adds some files to another."""
+    with tempfile.TemporaryDirectory() as context:
+        for to, source in files.items():
+            Path(context, "root", to).parent.mkdir(parents=True, exist_ok=True)
+            run("cp", "-aL", str(source), f"{context}/root/{to}")
+        Path(context, "Containerfile").write_text(f"FROM {base}\nCOPY root /\n{last_line}")
+        build(name, Path(context, "Containerfile"), Path(context))
+
+
+def build_debian() -> None:
+    if not podman("images", "--quiet", f"--filter=reference={BASE}"):
+        slim = [f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "locale", "man")]
+        run("mmdebstrap", "--variant=apt", "--dpkgopt=force-unsafe-io", *slim, "bookworm", str(HOME / "debian.tar"))
+        podman("import", HOME / "debian.tar", BASE)
+        (HOME / "debian.tar").unlink()
+
+
+def build_all() -> None:
+    """Build what has changed, and leave archives for the nodes."""
+    run(str(ROOT / ".ci" / "ensure"), *TOOLS, *CLUSTER, "pocketbase")
+    store = f'driver = "overlay"\ngraphroot = "{HOME}/podman"\nrunroot = "/run/outlive-tests"\n'
+    (HOME / "storage.conf").write_text(f"[storage]\n{store}")
+    build_debian()
+    build(OUTLIVE, ROOT / "deploy" / "Containerfile", ROOT)
+    build(COUNTER, ROOT / "apps" / "counter" / "Containerfile", ROOT / "apps" / "counter")
+    build_of(SERVICES, COUNTER, {"app/k8shmir.js": HERE / "apps" / "k8shmir.js", "app/node_modules": node_modules()})
+    program, migration = CACHE / "chat-servers" / "pocketbase", HERE / "apps" / "1_tasks.js"
+    build_of(POCKETBASE, "scratch", {"pocketbase": program, "pb_migrations/1_tasks.js": migration})
+    build_of(PAUSE, "scratch", {"pause": Path("/usr/bin/catatonit")}, 'ENTRYPOINT ["/pause", "-P"]')
+    shutil.rmtree(HOME / "images", ignore_errors=True)
+    (HOME / "images").mkdir()
+    podman(
+        "save", "--multi-image-archive", "--output", HOME / "images" / "all.tar", OUTLIVE, SERVICES, POCKETBASE, PAUSE
+    )
+
+
+if __name__ == "__main__":
+    build_all()

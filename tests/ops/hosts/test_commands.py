@@ -1,0 +1,51 @@
+"""Wrong input to the verbs for hosts: one line, with the way out. What they do right is in tests/machines."""
+
+from __future__ import annotations
+
+import tarfile
+import tomllib
+from pathlib import Path
+
+import pytest
+from tests.ops.conftest import Outlive
+
+HOST = '[host]\ncluster = "bank"\nname = "127.9.9.9"\nhosts = ["127.9.9.9"]\n'
+LOCAL = HOST + 'listen = "127.9.9.9"\n'
+
+
+@pytest.mark.parametrize(
+    ("words", "settings", "said"),
+    [
+        ("serve -- true", "", "`outlive machines init` writes them"),
+        ("serve -- true", HOST, "would talk in the clear"),
+        ("serve -- true", "port = 9001\n" + LOCAL, "given twice"),
+        ("serve -- no-such", LOCAL, "no such program: no-such"),
+        ("serve -- true", 'data_dir = "state"\n' + LOCAL, "inside the project"),
+        ("serve -- true", 'files = "."\n' + LOCAL + 'mounted = "/usr"', "is not mounted at /usr"),
+        ("machines init -- true", "", "no list of servers"),
+        ("machines init a=x b=x c=y -- true", "", "name each once"),
+        ("machines init a=x:22 -- true", "", "without a port"),
+        ("machines init a=x", "", "no service to run"),
+        ("machines init --address far a=x -- true", "", "no IPv4 address"),
+        ("machines init --name a/b a=x -- true", "", "can't be part of a unit's name"),
+        ("machines update", "", "no plan"),
+        ("install volume", "", "run this command in its image"),
+    ],
+)
+def test_wrong_input(outlive: Outlive, words: str, settings: str, said: str) -> None:
+    Path("outlive.toml").write_text(settings)
+    done = outlive(*words.split())
+    assert (done.code, done.err.count("\n")) == (2, 1), done.err
+    assert said in done.err
+
+
+def test_a_later_server_knows_the_others_and_no_archive_has_the_authority(outlive: Outlive) -> None:
+    assert outlive("machines", "init", "a=x", "b=y", "c=z", "--", "env", "A=1", "true").code == 0
+    assert "is there already" in outlive("machines", "init", "a=x", "--", "true").err
+    with tarfile.open(outlive("machines", "update", "d=w").out.split()[-1]) as archive:
+        assert [Path(name).name for name in archive.getnames() if name.endswith(".key")] == ["replica.key"]
+        file = archive.extractfile("etc/outlive/project/outlive.toml")
+        assert file is not None
+        settings = tomllib.load(file)
+    assert settings["command"] == ["env", "A=1", "true"]
+    assert (settings["host"]["name"], settings["host"]["hosts"]) == ("w", ["x", "y", "z", "w"])

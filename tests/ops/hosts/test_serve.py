@@ -1,0 +1,123 @@
+"""`outlive serve` as real processes, each host on an address of loopback."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from tests.e2e.harness import Client, eventually
+from tests.e2e.writer import INCREMENT, read
+from tests.free_ports import free_port
+from tests.ops.conftest import Outlive
+
+COUNTER = Path(__file__).parents[3] / "apps" / "counter"
+
+
+class Hosts:
+    """Hosts 1 to 3 of the counter."""
+
+    def __init__(self, home: Path) -> None:
+        self.home = home
+        self.net = f"127.{random.randrange(1, 255)}.{random.randrange(255)}"
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        shutil.copy(COUNTER / "app.js", ".")
+
+    def start(self, *numbers: int, **changed: str) -> None:
+        for number in numbers:
+            host = {"CLUSTER": "bank", "HOSTS": " ".join(f"{self.net}.{n}" for n in (1, 2, 3)), "PEER_PORT": "1910"}
+            host |= dict.fromkeys(("NAME", "LISTEN"), f"{self.net}.{number}") | changed
+            run = {"PORT": 1900, "ADMIN_PORT": 1901, "APP_PORT": free_port(), "DATA_DIR": self.home / str(number)}
+            run |= {f"HOST_{key}": value for key, value in host.items()}
+            variables = {**os.environ, **{f"OUTLIVE_{key}": str(value) for key, value in run.items()}}
+            with (self.home / f"{number}.log").open("w") as log:
+                command = [sys.executable, "-m", "outlive", "serve", "--", "node", "app.js"]
+                self.processes[number] = subprocess.Popen(command, env=variables, stderr=log)
+
+    def kill(self, *numbers: int, disk: bool = False) -> None:
+        for number in numbers:
+            with self.processes.pop(number) as process:
+                process.kill()
+            if disk:
+                shutil.rmtree(self.home / str(number))
+
+    def url(self, number: int, port: int = 1900) -> str:
+        return f"http://{self.net}.{number}:{port}"
+
+    def says(self, number: int, text: str) -> None:
+        eventually(lambda: text in (self.home / f"{number}.log").read_text(), 30, f"host {number} says {text!r}")
+
+
+@pytest.fixture
+def hosts(home: Path, outlive: Outlive) -> Iterator[Hosts]:
+    """Three that are ready, and have counted to 1."""
+    hosts = Hosts(home)
+    try:
+        hosts.start(1, 2, 3)
+        assert outlive("wait", "--admin", hosts.url(1, 1901), "--timeout", "60").code == 0
+        with Client(hosts.url(2)) as client:
+            assert client.ask("POST", "/integer", INCREMENT).value == 1
+        yield hosts
+    finally:
+        hosts.kill(*hosts.processes)
+        print(*(log.read_text() for log in sorted(home.glob("*.log"))), sep="\n")
+
+
+def names(hosts: Hosts, outlive: Outlive) -> list[str]:
+    rows = json.loads(outlive("status", "--admin", hosts.url(2, 1901), "-o", "json").out)["replicas"]
+    return [row["name"] for row in rows if row["state"] == "ready"]
+
+
+def test_a_host_that_lost_its_disk_gets_a_new_number_and_the_state(hosts: Hosts, outlive: Outlive) -> None:
+    hosts.kill(1, disk=True)
+    done = outlive("doctor", "--admin", hosts.url(2, 1901))
+    assert done.code == 1
+    assert f"r2 does not reach r1 at {hosts.net}.1:1910" in done.out
+    hosts.start(1)
+    assert read(hosts.url(1)).value == 1
+    eventually(lambda: names(hosts, outlive) == ["r2", "r3", "r4"], 30, "r4 has taken its place")
+    eventually(lambda: outlive("doctor", "--admin", hosts.url(2, 1901)).code == 0, 30, "all is well")
+    with Client(hosts.url(2, 1902)) as probes:
+        assert [probes.ask("GET", path).status for path in ("/readyz", "/status", "/members")] == [200, 404, 404]
+
+
+@pytest.mark.slow
+def test_two_empty_disks_found_no_second_cluster_and_join_the_rescued_one(hosts: Hosts, outlive: Outlive) -> None:
+    assert read(hosts.url(3)).value == 1
+    hosts.kill(3)
+    hosts.kill(1, 2, disk=True)
+    hosts.start(1, 2)
+    hosts.says(1, f"no answer from {hosts.net}.3")
+    hosts.start(3)
+    hosts.says(1, "the cluster has no leader")
+    for number in (1, 3):
+        with Client(hosts.url(number, 1902)) as probes:
+            assert probes.ask("GET", "/readyz").status == 503
+    hosts.kill(3)
+    assert outlive("members", "rescue", "--config", str(hosts.home / "3/sidecar.toml"), "--majority-is-lost").code == 0
+    hosts.start(3)
+    assert [read(hosts.url(number)).value for number in (1, 2, 3)] == [1, 1, 1]
+
+
+@pytest.mark.slow
+def test_who_is_refused_is_told_why(hosts: Hosts, outlive: Outlive) -> None:
+    hosts.start(4, NAME=f"{hosts.net}.3")
+    hosts.says(4, "does not lead to this host")
+    hosts.kill(4, 3)
+    hosts.start(3, CLUSTER="shop")
+    hosts.says(3, "error: belongs to cluster bank, not to shop")
+    hosts.kill(3)
+    hosts.start(3, VERSION="2")
+    hosts.says(3, "error: host.version changed")
+    hosts.kill(3)
+    eventually(lambda: outlive("members", "remove", "r3", "--admin", hosts.url(1, 1901)).code == 0, 30, "it is removed")
+    hosts.start(3, VERSION="2", KEEP_LOG="true")
+    hosts.says(3, "was removed from the cluster")
+    assert hosts.processes[3].wait(30) == 3
+    assert names(hosts, outlive) == ["r1", "r2"]

@@ -1,0 +1,39 @@
+"""`wait` and `doctor` on one machine. With hosts, they are in hosts/test_serve.py."""
+
+from __future__ import annotations
+
+import json
+import socket
+from pathlib import Path
+
+from tests.e2e.harness import Clusters
+from tests.free_ports import free_port
+from tests.ops.conftest import Outlive
+
+
+def test_before_a_start_each_problem_has_a_hint(outlive: Outlive) -> None:
+    with socket.create_server(("127.0.0.1", port := free_port())):
+        Path("outlive.toml").write_text(f'port = {port}\nadmin_port = 0\napp_port = 0\nhost.tls = "none"')
+        done = outlive("doctor", "--pre", "--json", "--files", ".", "--data-dir", "/proc/state", "--", "no-such")
+    found = json.loads(done.out)
+    assert done.code == 1
+    assert {one["check"] for one in found if one["level"] == "failure"} >= {"ports", "command", "certificate", "fsync"}
+    assert {one["check"] for one in found} >= {"clock", "disk", "open files", "inotify watches"}
+    assert all(bool(one["hint"]) == (one["level"] != "ok") for one in found)
+
+
+def test_a_run_is_awaited_and_checked(outlive: Outlive, home: Path) -> None:
+    assert outlive("wait", "--for", "ready", "--timeout", "0").code == 5
+    clusters = Clusters(home)
+    try:
+        cluster = clusters.start("counter-node", "--replicas", "1")
+        at = ("--data-dir", str(cluster.data_dir))
+        assert outlive("wait", *at).code == 0
+        assert outlive("doctor", *at).out.startswith("√ r1: ready\n")
+        assert "● ready" in outlive("status", "--admin", cluster.replica("r1").admin_url).out
+        outlive("pause", "r1", *at)
+        assert outlive("doctor", *at).code == 1
+        assert "r1 is paused" in outlive("wait", "--timeout", "0", *at).err
+        outlive("resume", "r1", *at)
+    finally:
+        clusters.stop()

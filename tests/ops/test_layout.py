@@ -1,0 +1,20 @@
+"""Where a service finds its files. The settings of a whole run are in test_supervisor.py."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+
+@pytest.mark.parametrize("known_as", ["../volume", "data"])
+def test_files_beside_the_project_have_to_be_named_in_the_command(home: Path, known_as: str) -> None:
+    """The service would write to the user's own directory, or to a copy that nobody replicates."""
+    (home / "volume").mkdir()
+    Path("data").symlink_to("../volume")
+    words = ["run", "--port=0", "--admin-port=0", "--app-port=0", "--files", "../volume", "--", "ls", known_as]
+    done = subprocess.run([sys.executable, "-m", "outlive", *words], capture_output=True, text=True, timeout=60)
+    assert done.returncode == 2
+    assert "write {files} where the command names the directory" in done.stderr

@@ -1,0 +1,23 @@
+"""Rate and time left, from samples."""
+
+from __future__ import annotations
+
+from outlive.ops.progress import Progress, Work, work_of
+
+
+def lines(*samples: Work | None) -> list[str]:
+    progress, seen = Progress(iter(samples).__next__), []
+    for second in range(len(samples)):
+        progress.sample(second)
+        seen.append(progress.line)
+    return seen
+
+
+def test_a_replay_tells_its_rate_and_the_time_left() -> None:
+    samples = (work_of(None, applied, 9000 - applied) for applied in (0, 1000, 9000))
+    assert lines(*samples) == ["", "replays the log: 1,000.0 commands/s, 8,000 left, about 8 s", ""]
+
+
+def test_work_that_starts_over_or_stands_still_promises_no_time() -> None:
+    samples = (work_of(None, applied, 5) for applied in (7, 0, 0))
+    assert lines(*samples) == ["", "", "replays the log: 0.0 commands/s, 5 left"]
