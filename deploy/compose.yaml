@@ -10,6 +10,7 @@ x-replica: &replica
 
 x-settings: &settings
   OUTLIVE_FILES: data
+  OUTLIVE_COPY: "true" # also where the working directory is the user's home
   OUTLIVE_DATA_DIR: /var/lib/outlive
   OUTLIVE_HOST_CLUSTER: counter
   OUTLIVE_HOST_HOSTS: r1 r2 r3

@@ -214,5 +214,5 @@ def remove(place: str) -> None:
 def run(*words: str, text: str = "") -> str:
     """Run a command and return what it printed; a failure is an error that holds what it said."""
     done = subprocess.run(words, input=text, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, f"{' '.join(words)}: {done.stderr.strip() or done.returncode}"
+    assert done.returncode == 0, f"{' '.join(words)}: {(done.stdout[-4000:] + done.stderr).strip() or done.returncode}"
     return done.stdout

@@ -47,9 +47,9 @@ def build_of(name: str, base: str, files: dict[str, Path], last_line: str = "") 
     """Build an image that adds some files to another."""
     with tempfile.TemporaryDirectory() as context:
         for to, source in files.items():
-            Path(context, "root", to).parent.mkdir(parents=True, exist_ok=True)
-            run("cp", "-aL", str(source), f"{context}/root/{to}")
-        Path(context, "Containerfile").write_text(f"FROM {base}\nCOPY root /\n{last_line}")
+            Path(context, "files", to).parent.mkdir(parents=True, exist_ok=True)
+            run("cp", "-aL", str(source), f"{context}/files/{to}")
+        Path(context, "Containerfile").write_text(f"FROM {base}\nCOPY files /\n{last_line}")
         build(name, Path(context, "Containerfile"), Path(context))
 
 

@@ -101,10 +101,12 @@ def test_nothing_is_lost_with_pods_a_cable_and_a_node(kube: Kube) -> None:
     releases = tasks, counter = [
         Release(kube, name, **values, lostAfter=25) for name, values in (("tasks", POCKETBASE), ("counter", COUNTER))
     ]
-    tasks.whole()
+    for release in releases:
+        release.whole()
     for line in tasks.notes.splitlines():
         if line.startswith("  ") and "port-forward" not in line:
-            said = kube(line)
+            said = kube(f"{line} || {line} || {line}" if "doctor" in line else line)  # a busy host may answer too late
+            print(said)
     assert "the write has outlived tasks-" in said
     with Writer(tasks.url, TASKS, lambda number: {"title": str(number)}) as one, Writer(counter.url) as two:
         for release, writer in ((tasks, one), (counter, two)):

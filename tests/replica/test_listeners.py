@@ -6,11 +6,18 @@ import asyncio
 import os
 import signal
 import sys
+from pathlib import Path
 
+import psutil
 import pytest
 import uvloop
+from tests.replica.parts import free_address, until
+from tests.replica.test_service import LISTEN, nothing
 
 from outlive.replica.listeners import Lives, listening
+from outlive.replica.place import Place
+from outlive.replica.processes import processes_of
+from outlive.replica.service import ChildService
 
 TWO = """
 import os, socket, sys
@@ -81,3 +88,17 @@ async def watch_two() -> None:
 def test_the_end_of_any_is_told(loop: object) -> None:
     with asyncio.Runner(loop_factory=loop) as runner:  # type: ignore[arg-type]
         runner.run(watch_two())
+
+
+async def test_the_end_of_a_backend_is_the_end_of_a_service_with_its_state_in_memory(tmp_path: Path) -> None:
+    """It listens on another port, behind a front that would start it again, empty."""
+    backend = "import os, socket, time\nwith socket.create_server(('127.0.0.1', 0)): os.fork() or time.sleep(1000)"
+    address, command = free_address(), [sys.executable, "-c", backend + LISTEN]
+    variables = {"PORT": address.rpartition(":")[2]}
+    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
+    try:
+        await service.start_fresh()
+        psutil.Process(service.pid).children()[0].kill()
+        await until(service.is_dying)
+    finally:
+        await service.close()

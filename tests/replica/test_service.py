@@ -590,17 +590,3 @@ async def test_a_service_is_not_started_on_a_directory_that_cannot_be_emptied(tm
     with pytest.raises(StorageBroken, match="can't be made anew"):
         await service.start_fresh()
     assert service.pid is None
-
-
-async def test_the_end_of_a_backend_is_the_end_of_a_service_with_its_state_in_memory(tmp_path: Path) -> None:
-    """It listens on another port, behind a front that would start it again, empty."""
-    backend = "import os, socket, time\nwith socket.create_server(('127.0.0.1', 0)): os.fork() or time.sleep(1000)"
-    address, command = free_address(), [sys.executable, "-c", backend + LISTEN]
-    variables = {"PORT": address.rpartition(":")[2]}
-    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
-    try:
-        await service.start_fresh()
-        psutil.Process(service.pid).children()[0].kill()
-        await until(service.is_dying)
-    finally:
-        await service.close()

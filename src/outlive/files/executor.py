@@ -61,6 +61,8 @@ class Places(NamedTuple):
     """Where other replicas bring its clients, "host:port"."""
     shown: Path | None = None
     """Where the service finds the working copy, if it has another path for it."""
+    whole: bool = False
+    """`own` is our copy of a whole project."""
     link: Path | None = None
     """By which the service reaches the working copy from its own directory."""
 
@@ -177,7 +179,7 @@ class Executor:
         if reign.last == NOTHING:
             own = self._places.own
             # The copy of a project has no links that lead out of it but to its libraries, which stay where they are.
-            first = own_contents(own) if self._places.shown is None else contents(os.fsencode(own))
+            first = contents(os.fsencode(own)) if self._places.whole else own_contents(own)
             reign = await self._count(reign, first)
         if self.replacement is not None:
             reign = await self._replace(self.replacement, reign)

@@ -50,7 +50,7 @@ class ByFiles:
         self._service = compose.service(config, presumed_fresh=False, processes=processes)
         shown = Path(files.shown or files.mounted) if files.shown or files.mounted else None
         address, link = split_address(config.app.address), Path(files.link) if files.link else None
-        places = Places(Path(files.own), Path(files.work), address, files.gate, shown, link)
+        places = Places(Path(files.own), Path(files.work), address, files.gate, shown, bool(files.shown), link)
         me = ReplicaId(config.replica)
         scope = tuple(config.http.key_scope)
         options = FilesOptions(

@@ -20,6 +20,7 @@ from outlive.ops.options import DataDir, ask, run_directory
 app = typer.Typer(no_args_is_help=True, help="Move the files of a running service out and in.")
 
 PAUSE_SECONDS = 0.2
+NOT_LEADER = Misuse("this host does not execute the service by its files", "go to the leader: see `outlive status`")
 
 
 @app.command("export")
@@ -72,15 +73,19 @@ def _do(data_dir: Path | None, errand: Errand) -> int:
                 raise Misuse(answer.what, answer.hint)
             answers.append(answer)
         if time.monotonic() > until:
-            raise Misuse(answers[-1].what, answers[-1].hint)
+            raise NOT_LEADER if _is_host(data_dir) else Misuse(answers[-1].what, answers[-1].hint)
         time.sleep(PAUSE_SECONDS)
+
+
+def _is_host(data_dir: Path | None) -> bool:
+    return (run_directory(data_dir).path / "data" / seat.FILE).exists()
 
 
 def _replicas(data_dir: Path | None) -> Iterator[Path]:
     """Yield the data directories of the replicas, those first that do not execute the service: they have time."""
     directory = run_directory(data_dir)
-    if (directory.path / "data" / seat.FILE).exists():
-        yield directory.path / "data"  # a host has one replica
+    if _is_host(data_dir):
+        yield directory.path / "data"
         return
     rows = ask(directory.living(), "/status")["replicas"]
     if not any(row.get("state_mode") == "files" for row in rows):

@@ -31,6 +31,8 @@ class Layout(NamedTuple):
     """None if the service runs in our own working directory."""
     copy: Path
     """The project as it was at the start."""
+    own_is_shared: bool = True
+    """The files to begin with need not be compared with those of the other replicas."""
 
     @property
     def root(self) -> Path:
@@ -96,7 +98,7 @@ def _files_config(run: RunConfig, layout: Layout, gate: str) -> FilesConfig | No
         mounted=run.host.mounted,
         gate=gate,
         protocol=run.protocol,
-        own_is_shared=not run.host.hosts,  # the replicas of a run share a machine, and pods share an image
+        own_is_shared=layout.own_is_shared,
     )
 
 

@@ -42,10 +42,10 @@ def test_wrong_input(outlive: Outlive, words: str, settings: str, said: str) -> 
 def test_a_later_server_knows_the_others_and_no_archive_has_the_authority(outlive: Outlive) -> None:
     assert outlive("machines", "init", "a=x", "b=y", "c=z", "--", "env", "A=1", "true").code == 0
     assert "is there already" in outlive("machines", "init", "a=x", "--", "true").err
-    with tarfile.open(outlive("machines", "update", "d=w").out.split()[-1]) as archive:
+    with tarfile.open(outlive("machines", "update", "b=v", "d=w").out.split()[-1]) as archive:
         assert [Path(name).name for name in archive.getnames() if name.endswith(".key")] == ["replica.key"]
         file = archive.extractfile("etc/outlive/project/outlive.toml")
         assert file is not None
         settings = tomllib.load(file)
     assert settings["command"] == ["env", "A=1", "true"]
-    assert (settings["host"]["name"], settings["host"]["hosts"]) == ("w", ["x", "y", "z", "w"])
+    assert (settings["host"]["name"], settings["host"]["hosts"]) == ("w", ["x", "v", "z", "w"])

@@ -121,3 +121,20 @@ def test_who_is_refused_is_told_why(hosts: Hosts, outlive: Outlive) -> None:
     hosts.says(3, "was removed from the cluster")
     assert hosts.processes[3].wait(30) == 3
     assert names(hosts, outlive) == ["r1", "r2"]
+    hosts.kill(3, disk=True)
+    hosts.start(3, VERSION="2")
+    hosts.says(3, "the cluster runs another version")
+
+
+@pytest.mark.slow
+def test_nobody_joins_a_lone_host_that_does_not_know_of_it(home: Path) -> None:
+    hosts = Hosts(home)
+    try:
+        hosts.start(1, HOSTS=f"{hosts.net}.1")
+        hosts.start(2)
+        hosts.says(2, "would found a second cluster")
+        hosts.kill(1)
+        hosts.start(1)
+        assert read(hosts.url(2)).value == 0
+    finally:
+        hosts.kill(*hosts.processes)

@@ -14,6 +14,7 @@ import ipaddress
 import sys
 import tarfile
 import time
+from collections.abc import Iterable
 from importlib import resources
 from pathlib import Path
 
@@ -54,11 +55,13 @@ def load(directory: Path) -> Plan:
         raise Misuse(f"no plan - {directory}", "name the --dir that `outlive machines init` wrote") from error
 
 
-def write(plan: Plan, directory: Path) -> list[Path]:
-    """Write the plan and every archive; return those. The authority must be there."""
-    for label, host in plan.hosts.items():
-        if not TlsFiles.of(directory, label).cert.exists():
-            tls.add_host(directory, label, [host, *filter(None, [plan.address])])
+def write(plan: Plan, directory: Path, new: Iterable[str]) -> list[Path]:
+    """Write the plan and every archive; return those. The hosts of `new` labels get a certificate first."""
+    for label in new:
+        for old in TlsFiles.of(directory, label)[1:]:
+            old.unlink(missing_ok=True)
+        tls.add_host(directory, label, [plan.hosts[label], *filter(None, [plan.address])])
+    for label in plan.hosts:
         replace_file(directory / f"{label}.tar.gz", _pack(_files(plan, label, directory), plan.user), 0o600)
     replace_file(directory / PLAN, msgspec.json.encode(plan))
     return [directory / f"{label}.tar.gz" for label in plan.hosts]

@@ -25,7 +25,7 @@ from outlive.ops import layout
 from outlive.ops.health_commands import tell_failures
 from outlive.ops.hosts import redirect as rule
 from outlive.ops.options import ProjectFile, setting, settings
-from outlive.ops.project import WORK
+from outlive.ops.project import WORK, Project
 
 machines = typer.Typer(no_args_is_help=True, help="Set plain servers up, one replica on each.")
 
@@ -75,7 +75,7 @@ def init(
     flags = {"files": files, "protocol": protocol, "port": port, "app_port": app_port, "replicas": len(hosts)}
     run = settings(flags | {"command": words[len(hosts) :] or None}, file).run
     layout.refuse_missing_program(run.command)
-    layout.files_directory(run)
+    layout.refuse_unreached_files(run, Project(Path.cwd(), large=run.copy, files=layout.files_directory(run)))
     plan = archives.Plan(
         name=name,
         hosts=hosts,
@@ -89,7 +89,7 @@ def init(
     )
     directory = _directory(directory, name)
     tls.init(directory, name, ())
-    print(*archives.write(plan, directory), sep="\n")
+    print(*archives.write(plan, directory, hosts), sep="\n")
     units = f"outlive-{name}" + f" outlive-{name}-address" * bool(address)
     url = f"https://{join_address(next(iter(hosts.values())), run.admin_port)}"
     print(f"on each server, as root:  tar -C / -xf ITS-ARCHIVE && systemctl enable --now {units}", file=sys.stderr)
@@ -98,17 +98,22 @@ def init(
 
 @machines.command()
 def update(
-    hosts: Annotated[list[str] | None, typer.Argument(metavar="[LABEL=HOST]...", help="More servers.")] = None,
+    hosts: Annotated[
+        list[str] | None, typer.Argument(metavar="[LABEL=HOST]...", help="More, or other, servers.")
+    ] = None,
     name: Name = "",
     directory: Directory = None,
 ) -> None:
-    """Write the archives again: with more servers, or after `outlive tls renew`."""
+    """Write the archives again: with more servers, another one for a label, or after `outlive tls renew`."""
     from outlive.ops.hosts import archives
 
     directory = _directory(directory, _name(name))
     plan = archives.load(directory)
-    named = _hosts([*map("=".join, plan.hosts.items()), *(hosts or ())])
-    print(*archives.write(msgspec.structs.replace(plan, hosts=named), directory), sep="\n")
+    new = _hosts(hosts) if hosts else {}
+    named = _hosts([f"{label}={host}" for label, host in (plan.hosts | new).items()])
+    print(*archives.write(msgspec.structs.replace(plan, hosts=named), directory, new), sep="\n")
+    if new:
+        print("every server needs its new archive: unpack it, and restart one at a time", file=sys.stderr)
 
 
 def redirect(

@@ -15,18 +15,21 @@ import secrets
 from collections.abc import Sequence
 
 from outlive import limits
+from outlive.config import HostConfig
 from outlive.errors import Misuse
-from outlive.ops.hosts.others import OTHER_CLUSTER, Others, Row
+from outlive.ops.hosts.others import NEW_SETTINGS, OTHER_CLUSTER, Others, Row
 from outlive.ops.hosts.seat import Seat
+from outlive.ops.hosts.settings import BY_FILES
 
 
-async def try_to_join(seat: Seat, me: str, hosts: Sequence[str], others: Others) -> Seat:
+async def try_to_join(seat: Seat, host: HostConfig, hosts: Sequence[str], others: Others) -> Seat:
     """Return the seat of a member. Raises OutliveError if it is too early; then it is safe to try again."""
-    rows = await others.rows(hosts)
+    me, rows = host.name, await others.rows(hosts)
     _refuse_strangers(seat, me, rows)
     seated = [row for row in rows if "seat" in row and row["seat"]["replica"]]
     if not seated:
         return _found(seat, me, rows, others)
+    _refuse_misfit(host, next(row for row in rows if row["host"] == me), seated)
     theirs = Seat(**seated[0]["seat"])
     if seat.token in theirs.founders:
         return seat.as_founder(theirs.cluster, theirs.founders)
@@ -51,6 +54,17 @@ def _refuse_strangers(seat: Seat, me: str, rows: Sequence[Row]) -> None:
     if len(clusters) > 1 or any(one.name != seat.name for one in seats.values()):
         named = ", ".join(f"{host} to {one.cluster or one.name}" for host, one in seats.items())
         raise Misuse(f"the hosts belong to different clusters: {named}", OTHER_CLUSTER)
+
+
+def _refuse_misfit(host: HostConfig, own: Row, seated: Sequence[Row]) -> None:
+    theirs = {row["rules"] for row in seated}
+    if own["rules"] not in theirs and (BY_FILES in {own["rules"], *theirs} or not host.keep_log):
+        what = "the cluster runs another version of the service, or replicates it the other way"
+        raise Misuse(what, "give this host the same; if its version answers old requests alike, set host.keep_log")
+    for row in seated:
+        if 0 < len(row["hosts"]) < 3 and host.name not in row["hosts"]:
+            what = f"{row['host']} does not list this host, so it would found a second cluster if it lost its disk"
+            raise Misuse(what, NEW_SETTINGS)
 
 
 def _found(seat: Seat, me: str, rows: Sequence[Row], others: Others) -> Seat:

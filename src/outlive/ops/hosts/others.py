@@ -23,6 +23,7 @@ Row = dict[str, Any]
 
 ASK_SECONDS_MAX = 2.0
 CLOCKS_APART_SECONDS_MAX = 5.0
+NEW_SETTINGS = "give every host the new host.hosts, as in its newest archive, and restart one at a time"
 OTHER_CLUSTER = "two clusters have one name, or share a host: set all hosts up from the same archives or release"
 
 

@@ -28,6 +28,8 @@ log = structlog.get_logger(room="hosts")
 LOOK_SECONDS = 2.0
 LEAVE_SECONDS_MAX = 15.0
 """With the drain, this has to fit in the pod's grace period."""
+TOGETHER_SECONDS_MAX = 5
+"""A claim that is no older than its pod by more than this was made for that pod."""
 CLAIMS = "persistentvolumeclaims"
 
 
@@ -116,7 +118,7 @@ def _is_stuck(pod: Object | None) -> bool:
 def _holds_back(claim: Object, pod: Object) -> bool:
     """Say whether a pod that fits on no node has inherited a volume. A new claim would only be made again and again."""
     claimed, made = (datetime.fromisoformat(one["metadata"]["creationTimestamp"]) for one in (claim, pod))
-    return claim["status"].get("phase") == "Bound" and (made - claimed).total_seconds() > LOOK_SECONDS
+    return claim["status"].get("phase") == "Bound" and (made - claimed).total_seconds() > TOGETHER_SECONDS_MAX
 
 
 async def _is_no_member(ordering: Ordering, pod: str) -> bool:

@@ -25,7 +25,7 @@ from outlive.ops import checks, ports
 from outlive.ops.checks import Finding
 from outlive.ops.hosts import joining, settings
 from outlive.ops.hosts import seat as seats
-from outlive.ops.hosts.others import ASK_SECONDS_MAX, Others, Row
+from outlive.ops.hosts.others import ASK_SECONDS_MAX, NEW_SETTINGS, Others, Row
 from outlive.ops.hosts.pages import Pages, Probes
 from outlive.ops.hosts.pods import Pods
 from outlive.ops.members import Members
@@ -68,7 +68,8 @@ class Host:
         with _on_disk(self._data):
             drop_ballast(self._data)
             self._seat = seats.load(self._data, self._run.host.cluster)
-            self._layout = settings.lay_out(self._run)
+            self._layout, served = settings.lay_out(self._run)
+        self._facts = {"version": __version__, "rules": served.rules, "hosts": self._run.host.hosts}
 
     async def live(self) -> int:
         """Join if need be, and serve."""
@@ -109,7 +110,7 @@ class Host:
         try:
             if self._pods is not None:
                 self._hosts = await self._pods.hosts()
-            seat = await joining.try_to_join(self._seat, self._run.host.name, self._hosts, self._others)
+            seat = await joining.try_to_join(self._seat, self._run.host, self._hosts, self._others)
         except OutliveError as error:
             if error.what != self._waits_for:
                 log.info("waits to join", why=error.what, hint=error.hint)
@@ -141,7 +142,7 @@ class Host:
         return members or {host: host for host in self._hosts}
 
     def _status(self) -> Row:
-        own = {"seat": self._seat, "time": time.time(), "version": __version__}
+        own = {"seat": self._seat, "time": time.time(), **self._facts}
         if self._sidecar is None:
             return own | {"state": "joining", "progress": self._waits_for and f"waits to join: {self._waits_for}"}
         return self._sidecar.status() | own | {"members": Members(self._sidecar.ordering).document()}
@@ -154,6 +155,8 @@ class Host:
     async def _checks(self) -> list[Finding]:
         others = [host for host in self._names() if host != self._run.host.name]
         here = await asyncio.to_thread(lambda: [*checks.of_machine(self._run)])
+        if self._pods is None and (unlisted := sorted({*others} - {*self._hosts})):
+            here.append(Finding("settings", "warning", f"host.hosts lacks {', '.join(unlisted)}", NEW_SETTINGS))
         return here + await self._others.check(others, self._seat.cluster)
 
     async def _watch(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 from pathlib import Path
 
@@ -20,6 +21,7 @@ from outlive.storage.identity import MARKER_NAME
 from outlive.transport.tls import TlsFiles
 
 VERSION = "version.json"
+BY_FILES = "files"
 
 
 class Served(msgspec.Struct, frozen=True):
@@ -27,6 +29,11 @@ class Served(msgspec.Struct, frozen=True):
 
     by_files: bool
     version: Version
+
+    @property
+    def rules(self) -> str:
+        """Equal at two hosts if they make the same of the log."""
+        return BY_FILES if self.by_files else hashlib.sha256(msgspec.json.encode(self.version)).hexdigest()
 
 
 def refuse_wrong(run: RunConfig) -> None:
@@ -45,7 +52,7 @@ def refuse_wrong(run: RunConfig) -> None:
     layout.refuse_missing_program(run.command)
 
 
-def lay_out(run: RunConfig) -> Layout:
+def lay_out(run: RunConfig) -> tuple[Layout, Served]:
     """Copy the project, as `outlive run` does. Raises Misuse, IdentityRefused and OSError."""
     home, here, mounted = data_directory(run), Path.cwd(), run.host.mounted
     files = layout.files_directory(run)
@@ -57,8 +64,9 @@ def lay_out(run: RunConfig) -> Layout:
     project = None if in_place else Project(here, large=run.copy, files=files)
     layout.refuse_unreached_files(run, project)
     digests = project.copy(home / "project") if project else {}
-    _admit(run, Served(bool(files), Version(run.command, digests | {"host.version": run.host.version})), home / "data")
-    return Layout(home, home, project, home / "project")
+    served = Served(bool(files), Version(run.command, digests | {"host.version": run.host.version}))
+    _admit(run, served, home / "data")
+    return Layout(home, home, project, home / "project"), served
 
 
 def _admit(run: RunConfig, now: Served, data: Path) -> None:
@@ -75,17 +83,19 @@ def _admit(run: RunConfig, now: Served, data: Path) -> None:
 
 def sidecar_config(run: RunConfig, directories: Layout, seat: Seat) -> SidecarConfig:
     """Return the settings of this host's sidecar."""
-    host = run.host
+    host, founded = run.host, seat.token in seat.founders
+    # Pods share an image. And a whole project can't be left empty on a server that comes later.
+    own_is_shared = bool(host.stateful_set) or (directories.whole and not founded)
     return layout.sidecar_config(
         run,
-        directories,
+        directories._replace(own_is_shared=own_is_shared),
         run.app_port,
         join_address(host.ip or host.name, host.gate_port),
         cluster=seat.cluster,
         replica=seat.replica,
         epoch=seat.epoch,
         peers=seat.peers,
-        founders=None if seat.token in seat.founders else [],
+        founders=[int(number) for number in seat.peers] if founded else [],
         listen=host.listen,
         ip=host.ip,
         client=join_address(host.listen, run.port),
