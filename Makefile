@@ -33,7 +33,7 @@ test: $(INSTALLED) ## run all tests but the slow ones, in under 10 minutes (TEST
 	@.ci/ensure node $(if $(TESTS),nft strace ip)
 	$(BIN)/python -m pytest $(or $(TESTS),-m "not slow" --numprocesses 2 --dist loadgroup)
 
-test-slow: $(INSTALLED) ## run what `make test` leaves out: chaos, faults, and the chat with its servers and browsers
+test-slow: $(INSTALLED) ## run what `make test` leaves out: chaos, faults, Kubernetes, and the chat with its servers and browsers
 	@.ci/ensure node nft strace ip
 	@.ci/test-slow
 	@$(MAKE) --no-print-directory chat-chaos

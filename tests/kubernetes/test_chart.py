@@ -90,13 +90,6 @@ def titles(url: str) -> list[int]:
     return [int(task["title"]) for tasks in itertools.takewhile(bool, pages) for task in tasks]
 
 
-def shared_node(first: Release, second: Release) -> str:
-    """Return a node with a replica of each: that of the first one's leader, if it can be."""
-    nodes = [first.node(row["host"].partition(".")[0]) for row in first.whole()]
-    second.whole()
-    return next(node for node in nodes if node in map(second.node, second.pods()))
-
-
 def test_nothing_is_lost_with_pods_a_cable_and_a_node(kube: Kube) -> None:
     releases = tasks, counter = [
         Release(kube, name, **values, lostAfter=25) for name, values in (("tasks", POCKETBASE), ("counter", COUNTER))
@@ -105,27 +98,29 @@ def test_nothing_is_lost_with_pods_a_cable_and_a_node(kube: Kube) -> None:
         release.whole()
     for line in tasks.notes.splitlines():
         if line.startswith("  ") and "port-forward" not in line:
-            said = kube(f"{line} || {line} || {line}" if "doctor" in line else line)  # a busy host may answer too late
-            print(said)
+            said = kube(f"{line} || {line}" if "doctor" in line else line)  # a busy host may answer too late
     assert "the write has outlived tasks-" in said
     with Writer(tasks.url, TASKS, lambda number: {"title": str(number)}) as one, Writer(counter.url) as two:
         for release, writer in ((tasks, one), (counter, two)):
             writer.goes_on()
             release.kubectl(f"delete pod {release.leader()}")
 
-        kube(f"ip link set {(node := shared_node(tasks, counter))} down")
+        tasks.whole()
+        kube(f"ip link set {(node := counter.node(counter.leader()))} down")
         until = time.monotonic() + 30
         while time.monotonic() < until:
             one.goes_on()
             two.goes_on()
         kube(f"ip link set {node} up")
 
-        node = shared_node(tasks, counter)
-        members = [{row["name"] for row in release.whole()} for release in releases]
+        kube(f"kubectl wait --for=condition=Ready node/{node} --timeout=120s")
+        members = {release: {row["name"] for row in release.whole()} for release in releases}
+        node = tasks.node(tasks.leader())
+        hit = [release for release in releases if node in map(release.node, release.pods())]
         kube.destroy(node)
         began = time.monotonic()
-        for release, before in zip(releases, members, strict=True):
-            assert len({row["name"] for row in release.whole()} - before) == 1
+        for release in hit:
+            assert len({row["name"] for row in release.whole()} - members[release]) == 1
         print(f"FIGURE lost members replaced after {time.monotonic() - began:.0f} s")
         for release, writer in ((tasks, one), (counter, two)):
             writer.goes_on()

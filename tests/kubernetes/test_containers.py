@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 from tests.e2e.harness import Client
@@ -14,6 +16,7 @@ from tests.e2e.writer import Writer, read
 from tests.faults import network
 from tests.kubernetes.images import OUTLIVE, ROOT, SETTINGS, build, podman
 from tests.machines.servers import SWITCH, make_switch
+from tests.services.subjects import CACHE
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -53,21 +56,26 @@ def test_the_counter_outlives_its_container(stack: ExitStack) -> None:
     writer.assert_counted(read(writer.url).value)
 
 
-def test_the_chat_runs_from_its_image(stack: ExitStack) -> None:
+def test_the_chat_runs_from_its_image(stack: ExitStack, tmp_path: Path) -> None:
     chat, image = ROOT / "apps" / "chat", "localhost/chat:1"
     network.run("make", "-C", str(chat), "build")
     build(image, chat / "Containerfile", chat)
+    shutil.copytree(CACHE / "chat-interpreters", tmp_path / ".cache" / "chat-interpreters")  # that saves a minute
     stack.enter_context(network.inside(SWITCH))
     stack.callback(podman, "volume", "rm", "--force", PROJECT)
     stack.callback(podman, "rm", "--force", "--volumes", "--time=0", "--ignore", PROJECT)
     stack.callback(show_log, PROJECT)
     podman("run", "--rm", "--network=none", "--user=0", f"--volume={PROJECT}:/volume", OUTLIVE, "install", "/volume")
     variables = [f"OUTLIVE_HOST_{key}=127.0.0.1" for key in ("CLUSTER", "NAME", "HOSTS", "LISTEN")]
-    variables += ["OUTLIVE_DATA_DIR=/var/lib/outlive", "OUTLIVE_START_SECONDS=120"]
+    variables += ["OUTLIVE_DATA_DIR=/var/lib/outlive"]
     variables += [f"CHAT_TOKEN_SECRET={'a' * 64}", f"CHAT_SERVICE_KEY={'b' * 64}"]
     podman(
         *("run", "--detach", "--read-only", "--network=host", f"--name={PROJECT}"),
-        *(f"--volume={PROJECT}:/outlive:ro", "--volume=/var/lib/outlive", *(f"--env={one}" for one in variables)),
+        *(
+            f"--volume={PROJECT}:/outlive:ro",
+            f"--volume={tmp_path}:/var/lib/outlive:U",
+            *(f"--env={one}" for one in variables),
+        ),
         *(image, "/outlive/bin/outlive", "serve", "--file", "/app/replicated.toml", "--", "/app/replica"),
     )
     podman("exec", PROJECT, "/outlive/bin/outlive", "wait")

@@ -97,6 +97,8 @@ class Executor:
     ) -> None:
         self.gate: Gate | None = None
         """Open while the service is executed here."""
+        self.caught_up = False
+        """The image has all that was ordered before this replica started."""
         self.service = service
         self._me = me
         self._ordering = ordering
@@ -126,6 +128,7 @@ class Executor:
         try:
             await asyncio.to_thread(self._processes.kill)  # an earlier sidecar may have left it running
             await self.barrier()  # until then the image may be older in one file than in another
+            self.caught_up = True
             while True:
                 reign = self._mirror.reign
                 if self.reigns:

@@ -70,8 +70,10 @@ class ByFiles:
 
     @property
     def state(self) -> str:
-        """Say the same in a word."""
-        return "ready" if self.ready else "starting"
+        """Say the same in a word. One that still replays passes clients on, but a fail-over would wait for it."""
+        if not self.ready:
+            return "starting"
+        return "ready" if self._copy.executor.caught_up else "replaying"
 
     async def open(self) -> None:
         """Open this replica's own front, and the gate to which the others bring their clients."""

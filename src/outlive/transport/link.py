@@ -183,7 +183,7 @@ class Link:
                     warn_at = math.inf
                     facts = {"peer": self.replica, "address": self._address, "why": self._trouble}
                     log.warning("peer is not reached", **facts, hint="start it, or open that port in the firewall")
-                self._move()
+                self._move(quietly=warn_at == math.inf)
             await asyncio.sleep(self._rng.uniform(0, pause))
 
     async def _dial(self) -> bool:
@@ -207,9 +207,10 @@ class Link:
         await connection.wait_ended()
         return connection.greeted
 
-    def _move(self) -> None:
+    def _move(self, *, quietly: bool) -> None:
         if self._told is not None and self._told != self._address:
-            log.info("peer is tried elsewhere", peer=self.replica, host=self._told[0], port=self._told[1])
+            if not quietly:  # both addresses of a dead peer are tried in turn for ever
+                log.info("peer is tried elsewhere", peer=self.replica, host=self._told[0], port=self._told[1])
             self._address, self._told = self._told, self._address
 
     def connected(self, connection: Dialled) -> None:

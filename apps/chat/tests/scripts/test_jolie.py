@@ -100,9 +100,9 @@ async def test_a_fault_is_told(found: Jolie) -> None:
 
 
 async def test_a_program_that_does_not_end_or_floods_is_stopped(found: Jolie, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert (await found.run(FLOOD, "outgoing", OUTGOING)).error == "output_limit"
     monkeypatch.setattr(limits, "JOLIE_SECONDS_MAX", 5)
     assert (await found.run(SPIN, "outgoing", OUTGOING)).error == "fuel_exhausted"
-    assert (await found.run(FLOOD, "outgoing", OUTGOING)).error == "output_limit"
 
 
 @pytest.fixture

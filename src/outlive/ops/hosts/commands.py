@@ -136,14 +136,23 @@ def install(
     if not Path(sys.executable).is_relative_to(BUNDLE):
         raise Misuse(f"this Outlive does not run from {BUNDLE}", "run this command in its image")
     try:
-        copy = [program("cp"), "--recursive", "--remove-destination", f"{BUNDLE}/.", str(volume)]
-        subprocess.run(copy, capture_output=True, text=True, check=True)
-        (volume / "empty").chmod(0o700)  # a first image has its rights, and PostgreSQL refuses wider ones
+        _copy_bundle(volume)
         if data_dir is not None:
             (data_dir / WORK).mkdir(exist_ok=True)
     except (OSError, subprocess.CalledProcessError) as error:
         why = error if isinstance(error, OSError) else error.stderr.partition("\n")[0]
         raise Misuse(f"can't be installed: {why}", "give this user volumes that it may write to") from error
+
+
+def _copy_bundle(volume: Path) -> None:
+    """Unless this very build is there: Compose installs again while replicas run from the volume."""
+    build, installed = (BUNDLE / "build").read_text(), volume / "installed"
+    if not installed.exists() or installed.read_text() != build:
+        copy = [program("cp"), "--recursive", "--remove-destination", f"{BUNDLE}/.", str(volume)]
+        subprocess.run(copy, capture_output=True, text=True, check=True)
+        if os.geteuid():  # then it is the service's user
+            (volume / "empty").chmod(0o700)  # a first image has its rights, and PostgreSQL refuses wider ones
+        installed.write_text(build)
 
 
 def _hosts(words: list[str]) -> dict[str, str]:

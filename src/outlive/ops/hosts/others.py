@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import time
 from collections.abc import Iterable
@@ -95,8 +96,9 @@ async def _port(host: str, port: int) -> Finding:
     check = f"peer {host} port {port}"
     try:
         async with asyncio.timeout(ASK_SECONDS_MAX):
-            transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port)
+            with contextlib.suppress(ConnectionResetError):  # a follower's gate does that at once
+                transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port)
+                transport.close()
     except OSError:
         return Finding(check, "failure", "closed, though the host is up", "open it in the firewall")
-    transport.close()
     return Finding(check, "ok", "open")
