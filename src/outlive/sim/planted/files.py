@@ -51,7 +51,7 @@ _WAIT = "await self._wait_for(reign, limits.REPROPOSE_SECONDS if taken else limi
 _MORE = "await self._more(limits.TICK_SECONDS)"
 """Proposes again much sooner, which does no harm by itself."""
 REIGN = (
-    rewritten(Executor, "_count", (_WAIT, _MORE)),
+    rewritten(Executor, "_round", ("return None  # the image", "pass  #")),  # a second guard, which the model lacks
     rewritten(Reign, "after", ("if entry.name.began != self.began:", "if False:")),
     Altered(world, {"HEALED_TICKS_MAX": 400}),  # whoever executes is stuck: to wait for a minute shows nothing more
 )
