@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
+import zlib
 from pathlib import Path
 
 from tests.faults.network import run
@@ -64,7 +65,9 @@ def build_debian() -> None:
 def build_all() -> None:
     """Build what has changed, and leave archives for the nodes."""
     run(str(ROOT / ".ci" / "ensure"), *TOOLS, *CLUSTER, "pocketbase")
-    store = f'driver = "overlay"\ngraphroot = "{HOME}/podman"\nrunroot = "/run/outlive-tests"\n'
+    store = (
+        f'driver = "overlay"\ngraphroot = "{HOME}/podman"\nrunroot = "/run/outlive-tests/{zlib.crc32(bytes(HOME))}"\n'
+    )
     (HOME / "storage.conf").write_text(f"[storage]\n{store}")
     build_debian()
     build(OUTLIVE, ROOT / "deploy" / "Containerfile", ROOT)
