@@ -44,7 +44,6 @@ TESTED_ELSEWHERE = {
     "ops/hosts/pages.py": "asked by tests/ops/hosts/test_serve.py, by keepalived and by kubelets",
     "ops/hosts/pods.py": "real pods are lost and scaled in tests/kubernetes",
     "ops/hosts/redirect.py": "needs a network of its own: tests/machines",
-    "ops/hosts/settings.py": "each refusal is met as a user meets it: tests/ops/hosts",
     "ops/way.py": "what those two have in common: a contract",
     "ops/child.py": "lives through tests/ops/test_supervisor.py, and has no life without a supervisor",
     "ops/commands.py": "each verb is run by tests/ops/test_cli.py, as a user runs it",

@@ -338,9 +338,10 @@ def test_a_file_that_was_opened_without_a_name_is_followed_once_it_has_one(make:
         assert tree(pair.image.files) == tree(pair.root)
 
 
-def test_an_absolute_link_into_the_directory_leads_into_each_replicas_own(make: Make) -> None:
+def test_an_absolute_link_into_the_directory_leads_into_each_replicas_own(make: Make, tmp_path: Path) -> None:
     pair = make()
     (pair.root / "releases" / "1").mkdir(parents=True)
-    (pair.root / "releases" / "current").symlink_to(pair.root / "releases" / "1")
+    (pair.root / "releases" / "current").symlink_to(tmp_path / "known-as" / "releases" / "1")
+    (tmp_path / "known-as").symlink_to(pair.root)
     pair.look()
     assert (pair.image.files / "releases" / "current").resolve() == pair.image.files / "releases" / "1"

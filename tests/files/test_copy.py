@@ -307,3 +307,14 @@ async def test_the_service_waits_while_too_much_is_unshipped(trio: Trio, monkeyp
         assert not gate.held.is_set(), "it would have answered by now"
     assert await asking == ["one"]
     assert (life.copy.mirror.image.files / "large").read_bytes() == data
+
+
+async def test_a_working_copy_that_somebody_deletes_is_not_deleted_elsewhere(trio: Trio) -> None:
+    await trio.start()
+    await trio.ask("POST", "one")
+    wiped = trio.executing()
+    (trio.home / f"files{wiped}" / "work").rename(trio.home / "trash")
+    await until(trio.lives[wiped].running.done)
+    with pytest.raises(StorageBroken, match="was deleted"):
+        await trio.stop(wiped)
+    assert await trio.ask("GET") == ["one"]

@@ -89,5 +89,6 @@ async def test_an_update_that_was_cut_short_is_applied_again(tmp_path: Path) -> 
 
 async def test_a_damaged_place_is_refused(tmp_path: Path) -> None:
     (tmp_path / "place").write_bytes(b"nonsense")
+    (tmp_path / "image").mkdir()
     with pytest.raises(StorageBroken, match="damaged"):
         await mirror(tmp_path)

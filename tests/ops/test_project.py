@@ -186,3 +186,8 @@ def test_a_link_that_leads_elsewhere_makes_another_version(project: Path) -> Non
         versions.append(Project(project, large=False).copy(project.parent / "copy"))
         (project / "current").unlink()
     assert versions[0] != versions[1]
+
+
+def test_a_path_may_enter_the_project_by_a_link(tmp_path: Path) -> None:
+    (tmp_path / "current").symlink_to(tmp_path / "2")
+    assert moved(f"sqlite:///{tmp_path}/current/data", tmp_path / "2", "/PLACE") == "sqlite:////PLACE/data"

@@ -92,7 +92,7 @@ def test_letters_have_causes() -> None:
 
 def test_what_an_operator_has_to_see_to() -> None:
     assert view.troubles([READY, DOWN]) == []
-    assert "a restore drill failed" in view.troubles([READY | {"log_kept": True}])[0]
+    assert "its drill failed" in view.troubles([READY | {"log_kept": True}])[0]
     halted = READY | {"writes_refused": "The copies differ: body", "dead_letters": 2, "undecided": 0}
     assert view.troubles([halted, halted | {"name": "r2", "undecided": 7}, DOWN]) == [
         "writes are refused: The copies differ: body",

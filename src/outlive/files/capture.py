@@ -30,6 +30,7 @@ from outlive.files.changes import Change, File, Folder, Gone, Link, Moved, Path,
 from outlive.files.compare import differences
 from outlive.files.contents import CHANGED, is_left_out, is_too_long, rights_of
 from outlive.files.open_files import Pids
+from outlive.files.own import below
 from outlive.files.sqlite import LOG, WalFollower, follow, uses_log
 from outlive.files.unreported import Unreported
 from outlive.files.watch import Watch
@@ -288,8 +289,8 @@ class Capture:
     def _target(self, link: Path) -> bytes:
         """Return where a link leads. At another replica an absolute path would lead back into this one's files."""
         target = os.readlink(place := os.path.join(self._root, link))
-        inside = (target + b"/").startswith(self._root + b"/")
-        return os.path.relpath(target, os.path.dirname(place)) if inside else target
+        inside = below(os.fsdecode(target), os.fsdecode(self._root))
+        return target if inside is None else os.path.relpath(self._root + os.fsencode(inside), os.path.dirname(place))
 
     def _unchanged_bytes(self, path: Path, found: _Found) -> int:
         if found.is_shared:  # it may have been closed by another name

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import math
 import os
 import secrets
 import time
@@ -23,7 +24,7 @@ from outlive import limits
 from outlive.durable import copy_tree, empty_directory
 from outlive.errors import Misuse, StorageBroken
 from outlive.files.capture import Capture
-from outlive.files.changes import Change, Keyed, Unread, is_small
+from outlive.files.changes import Change, Gone, Keyed, Unread, is_small
 from outlive.files.contents import contents
 from outlive.files.entries import NOTHING, Lead, Name, Update, batch_of, entries_for
 from outlive.files.first_image import FirstImage
@@ -43,7 +44,9 @@ log = structlog.get_logger(room="files")
 OPEN_FILES_SECONDS = 2.0
 """How often the service's open files and sockets are listed."""
 SWAP_TICKS_MAX = 20
-"""A service that has moved its directory away gets so long to put another there. Then it is replicated as empty."""
+"""A service that has moved its directory away gets so long to put another there. Then the replica ends."""
+MANY_GONE = 32
+"""So many deletions in one look may be the start of somebody's `rm -r`."""
 REST = 20
 """So many times as long as it reads, whoever compares the service's files with the image rests: 5 % of a disk do."""
 
@@ -278,9 +281,23 @@ class Executor:
                 time.sleep(limits.TICK_SECONDS)
                 moment.enter_context(self._processes.stopped())
             changes = capture.look()
+            self._refuse_wipe(changes)
             if capture.left_unread:
                 stop.enter_context(moment.pop_all())
             return changes, len(notes)
+
+    def _refuse_wipe(self, changes: list[Change | Unread]) -> None:
+        """Raise StorageBroken if the working copy itself is being deleted. The others must not follow.
+
+        The service stands still, so files that go on vanishing are somebody else's doing.
+        """
+        gone, left = sum(isinstance(change, Gone) for change in changes), math.inf
+        while gone >= MANY_GONE and left > (left := sum(len(files) for *_, files in os.walk(self._places.work))):
+            time.sleep(limits.TICK_SECONDS)
+        if gone and not self._places.work.is_dir():
+            raise StorageBroken(
+                f"{self._places.work} was deleted", "another replica goes on with the files as they were"
+            )
 
     async def _count(self, reign: Reign, changes: Iterable[Change], *, small: bool = False) -> Reign:
         """Return what holds once these changes have counted.

@@ -50,6 +50,15 @@ def mappings(pid: int) -> set[tuple[bytes, bool]]:
         return set()
 
 
+def is_hidden(pid: int) -> bool:
+    """Say whether we may not see what a process has open or mapped."""
+    try:
+        os.close(os.open(f"/proc/{pid}/maps", os.O_RDONLY))
+    except OSError as error:
+        return isinstance(error, PermissionError)
+    return False
+
+
 def mapped_pages(pid: int) -> int:
     """Return the size of a process without its private data. It grows with a new mapping, and is quick to ask for."""
     try:

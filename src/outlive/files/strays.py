@@ -11,7 +11,7 @@ from pathlib import Path
 import structlog
 
 from outlive.addresses import is_loopback, join_address
-from outlive.files.open_files import descriptors
+from outlive.files.open_files import descriptors, is_hidden
 from outlive.replica.listeners import UNSEEN, listening
 
 log = structlog.get_logger(room="files")
@@ -23,6 +23,7 @@ IPV4_MAPPED = "::ffff:"
 NAMED_MAX = 20
 """A service may open a new file for each request."""
 ELSEWHERE = "have it write to {files}, or name the directory that it writes to with --files"
+HIDDEN = "a process of the service can't be inspected: what it writes by mmap would be lost with its machine"
 PAST_US = "have it listen at 127.0.0.1: what it answers by this way may be lost with its machine"
 _LAST_STANDARD_STREAM = 2
 
@@ -44,6 +45,9 @@ class Warnings:
             log.warning("the service writes a file that is not replicated", file=file, hint=ELSEWHERE)
         for address in sorted(addresses - self._named):
             log.warning("clients may come to the service past this replica", address=address, hint=PAST_US)
+        if HIDDEN not in self._named and any(map(is_hidden, pids)):
+            log.error(HIDDEN, hint="run Outlive as the service's user, or give it the capability SYS_PTRACE")
+            self._named.add(HIDDEN)
         self._named |= files | addresses
 
 

@@ -14,6 +14,7 @@ from outlive.config import FilesConfig, SidecarConfig
 from outlive.files.copy import FilesCopy, FilesOptions
 from outlive.files.executor import Places
 from outlive.files.front import FilesFront
+from outlive.files.reach import Reach
 from outlive.intercept.connection import Respond
 from outlive.ops import compose
 from outlive.ops.hatch import Hatch
@@ -58,6 +59,7 @@ class ByFiles:
         )
         self._copy = copy = FilesCopy(ordering, mesh, self._service, processes, options)
         copy.on_turn = turned
+        self._reach = Reach(lambda: copy.mirror.reign)
         port, home, root = places.address[1], Path(files.work).parent, Path(files.project).absolute()
         place = files.shown or config.app.place or str(root)
         self._hatch = Hatch(data_dir, copy.errands, lambda words: own_words(words, port, home, root, place))
@@ -70,10 +72,10 @@ class ByFiles:
 
     @property
     def state(self) -> str:
-        """Say the same in a word. One that still replays passes clients on, but a fail-over would wait for it."""
-        if not self.ready:
-            return "starting"
-        return "ready" if self._copy.executor.caught_up else "replaying"
+        """A rolling restart goes on at "ready", so that asks for more than `ready` does."""
+        if self.ready and not self._copy.executor.caught_up:
+            return "replaying"
+        return "ready" if self.ready and self._reach.served else "starting"
 
     async def open(self) -> None:
         """Open this replica's own front, and the gate to which the others bring their clients."""
@@ -90,7 +92,7 @@ class ByFiles:
 
     def duties(self) -> list[Coroutine[Any, Any, None]]:
         """Return what goes on until the end."""
-        return [self._copy.run(), self._hatch.run()]
+        return [self._copy.run(), self._hatch.run(), self._reach.run()]
 
     def handle(self, request: Request, respond: Respond) -> None:
         """Refuse: there are no dead letters."""

@@ -27,12 +27,14 @@ from outlive import limits
 from outlive.config import PROJECT_FILE
 from outlive.durable import remove_tree
 from outlive.errors import Misuse
+from outlive.files.own import below
 from outlive.ops.rundir import is_run_directory
 from outlive.replica.place import CACHE
 
 WORK = "work"
 """A replica's working copy of replicated files, beside the place of its service."""
 LINKED = frozenset({".venv", "venv", "node_modules"})
+ABSOLUTE = re.compile(r"(?<![\w.}-])(?:/[\w.-]+)+")
 HIDDEN = re.compile(r"(?:^|/)\.[^/]*/")
 """Found in the name of what lies in a hidden directory."""
 LEFT_OUT = re.compile(rf"\.git|{CACHE.pattern}")
@@ -178,7 +180,14 @@ def moved(text: str, root: Path, place: str) -> str:
     """Return `text` with paths into the project leading into `place`, and those that climb out of it made whole."""
     if text.startswith("../"):
         return os.path.normpath(root / text)
+    text = ABSOLUTE.sub(lambda path: _without_link(path[0], root), text)
     return re.sub(rf"(?<![\w.-]){re.escape(str(root))}(?![\w.-])", lambda _: place, text)
+
+
+def _without_link(path: str, root: Path) -> str:
+    """A project is often named by a link, as in /srv/app/current. What is in /proc leads elsewhere for the service."""
+    rest = None if path.startswith(("/proc/", "/dev/")) else below(path, str(root))
+    return path if rest is None else f"{root}{rest}"
 
 
 def own_words(words: Iterable[str], port: int, home: Path, root: Path, place: str) -> list[str]:

@@ -249,6 +249,10 @@ class RunDirectory:
                 return msgspec.json.decode((self.path / "run.json").read_bytes(), type=RunInfo)
             except FileNotFoundError as error:
                 raise NetworkRefused(f"the run is only starting - {self.path}", "try again in a second") from error
+        if (self.path / "sidecar.toml").exists():
+            raise Misuse(
+                f"this verb is for `outlive run` - {self.path}", "on a host, use systemctl or kubectl for that"
+            )
         raise NetworkRefused(
             f"no run is going on - {self.path}", "start one with `outlive run`, or name its --data-dir"
         )

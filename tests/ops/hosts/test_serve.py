@@ -79,7 +79,9 @@ def test_a_host_that_lost_its_disk_gets_a_new_number_and_the_state(hosts: Hosts,
     done = outlive("doctor", "--admin", hosts.url(2, 1901))
     assert done.code == 1
     assert f"r2 does not reach r1 at {hosts.net}.1:1910" in done.out
+    (hosts.home / "1" / "app" / "of-another-history").mkdir(parents=True)
     hosts.start(1)
+    eventually((hosts.home / "1" / "removed" / "app").exists, 30, "what its service had is put aside")
     assert read(hosts.url(1)).value == 1
     eventually(lambda: names(hosts, outlive) == ["r2", "r3", "r4"], 30, "r4 has taken its place")
     eventually(lambda: outlive("doctor", "--admin", hosts.url(2, 1901)).code == 0, 30, "all is well")
@@ -107,6 +109,7 @@ def test_two_empty_disks_found_no_second_cluster_and_join_the_rescued_one(hosts:
 
 @pytest.mark.slow
 def test_who_is_refused_is_told_why(hosts: Hosts, outlive: Outlive) -> None:
+    assert read(hosts.url(3)).value == 1
     hosts.start(4, NAME=f"{hosts.net}.3")
     hosts.says(4, "does not lead to this host")
     hosts.kill(4, 3)
@@ -130,6 +133,9 @@ def test_who_is_refused_is_told_why(hosts: Hosts, outlive: Outlive) -> None:
 def test_nobody_joins_a_lone_host_that_does_not_know_of_it(home: Path) -> None:
     hosts = Hosts(home)
     try:
+        hosts.start(1, HOSTS=f"{hosts.net}.1", VERSION="a typo, which may be mended while the log is empty")
+        assert read(hosts.url(1)).value == 0
+        hosts.kill(1)
         hosts.start(1, HOSTS=f"{hosts.net}.1")
         hosts.start(2)
         hosts.says(2, "would found a second cluster")

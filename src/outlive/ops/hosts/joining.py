@@ -19,7 +19,7 @@ from outlive.config import HostConfig
 from outlive.errors import Misuse
 from outlive.ops.hosts.others import NEW_SETTINGS, OTHER_CLUSTER, Others, Row
 from outlive.ops.hosts.seat import Seat
-from outlive.ops.hosts.settings import BY_FILES
+from outlive.ops.hosts.settings import BY_FILES, KEEP_LOG
 
 
 async def try_to_join(seat: Seat, host: HostConfig, hosts: Sequence[str], others: Others) -> Seat:
@@ -58,9 +58,10 @@ def _refuse_strangers(seat: Seat, me: str, rows: Sequence[Row]) -> None:
 
 def _refuse_misfit(host: HostConfig, own: Row, seated: Sequence[Row]) -> None:
     theirs = {row["rules"] for row in seated}
-    if own["rules"] not in theirs and (BY_FILES in {own["rules"], *theirs} or not host.keep_log):
-        what = "the cluster runs another version of the service, or replicates it the other way"
-        raise Misuse(what, "give this host the same; if its version answers old requests alike, set host.keep_log")
+    by_files = any(rules.startswith(BY_FILES) for rules in (own["rules"], *theirs))
+    if own["rules"] not in theirs and (by_files or not host.keep_log):
+        what = "the cluster runs another version of the service, or replicates other files"
+        raise Misuse(what, f"give this host the same; if its version answers old requests alike, {KEEP_LOG}")
     for row in seated:
         if 0 < len(row["hosts"]) < 3 and host.name not in row["hosts"]:
             what = f"{row['host']} does not list this host, so it would found a second cluster if it lost its disk"

@@ -39,7 +39,7 @@ log = structlog.get_logger(room="hosts")
 JOIN_PAUSE_SECONDS = 0.5
 FIRST_CHECK_SECONDS, CHECK_SECONDS = 3.0, 60.0
 REMOVED = "removed"
-"""Holds the data of a pod's former member, until the new one has caught up."""
+"""Holds the data of a host's former member, until the new one has caught up."""
 
 
 def serve(run: RunConfig) -> int:
@@ -68,7 +68,9 @@ class Host:
         with _on_disk(self._data):
             drop_ballast(self._data)
             self._seat = seats.load(self._data, self._run.host.cluster)
-            self._layout, served = settings.lay_out(self._run)
+            if not self._seat.replica:
+                self._put_aside("app", "place")  # a `contract` service would be believed, with another history
+            self._layout, served = settings.lay_out(self._run, self._seat)
         self._facts = {"version": __version__, "rules": served.rules, "hosts": self._run.host.hosts}
 
     async def live(self) -> int:
@@ -128,10 +130,16 @@ class Host:
             raise IdentityRefused(f"{what} - {self._data}", seats.REJOIN)
         log.warning("joins again as a new member", why=what)
         with _on_disk(self._data):
-            remove_tree(self._data.with_name(REMOVED))
-            self._data.rename(self._data.with_name(REMOVED))
-            fsync_path(self._data.parent)
+            self._put_aside("data")
         self._prepare()
+
+    def _put_aside(self, *names: str) -> None:
+        aside = self._data.with_name(REMOVED)
+        for directory in filter(Path.exists, map(self._data.with_name, names)):
+            aside.mkdir(exist_ok=True)
+            remove_tree(aside / directory.name)
+            directory.rename(aside / directory.name)
+            fsync_path(directory.parent)
 
     # --- what operators are told -------------------------------------------------------------------------------------
 

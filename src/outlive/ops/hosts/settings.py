@@ -10,30 +10,34 @@ import msgspec
 
 from outlive.addresses import is_loopback, join_address
 from outlive.config import RunConfig, SidecarConfig, TlsConfig, data_directory
-from outlive.durable import replace_file
+from outlive.durable import remove_tree, replace_file
 from outlive.errors import IdentityRefused, Misuse
 from outlive.ops import layout
 from outlive.ops.hosts.seat import Seat
 from outlive.ops.layout import Layout
 from outlive.ops.project import WORK, Project
-from outlive.ops.version import Version
+from outlive.ops.version import Stopped, Version
+from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME
 from outlive.transport.tls import TlsFiles
+from outlive.types import ReplicaId
 
 VERSION = "version.json"
-BY_FILES = "files"
+KEEP_LOG = "set OUTLIVE_HOST_KEEP_LOG=true for one start"
+BY_FILES = "files at "
 
 
 class Served(msgspec.Struct, frozen=True):
     """What has written the log here."""
 
-    by_files: bool
+    files: str
+    """Where the service finds the replicated files; empty by requests."""
     version: Version
 
     @property
     def rules(self) -> str:
         """Equal at two hosts if they make the same of the log."""
-        return BY_FILES if self.by_files else hashlib.sha256(msgspec.json.encode(self.version)).hexdigest()
+        return BY_FILES + self.files if self.files else hashlib.sha256(msgspec.json.encode(self.version)).hexdigest()
 
 
 def refuse_wrong(run: RunConfig) -> None:
@@ -52,7 +56,7 @@ def refuse_wrong(run: RunConfig) -> None:
     layout.refuse_missing_program(run.command)
 
 
-def lay_out(run: RunConfig) -> tuple[Layout, Served]:
+def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
     """Copy the project, as `outlive run` does. Raises Misuse, IdentityRefused and OSError."""
     home, here, mounted = data_directory(run), Path.cwd(), run.host.mounted
     files = layout.files_directory(run)
@@ -64,21 +68,38 @@ def lay_out(run: RunConfig) -> tuple[Layout, Served]:
     project = None if in_place else Project(here, large=run.copy, files=files)
     layout.refuse_unreached_files(run, project)
     digests = project.copy(home / "project") if project else {}
-    served = Served(bool(files), Version(run.command, digests | {"host.version": run.host.version}))
-    _admit(run, served, home / "data")
+    known_as = mounted or (project and ("." if project.whole else project.link_to_files)) or "{files}"
+    served = Served(known_as if files else "", Version(run.command, digests | {"host.version": run.host.version}))
+    _admit(run, seat, served, home / "data")
     return Layout(home, home, project, home / "project"), served
 
 
-def _admit(run: RunConfig, now: Served, data: Path) -> None:
-    """Record what is served. Raises IdentityRefused if it would execute the log here by other rules."""
-    if (data / MARKER_NAME).exists() and (data / VERSION).exists():
-        before = msgspec.json.decode((data / VERSION).read_bytes(), type=Served)
-        if before.by_files != now.by_files:
+def _admit(run: RunConfig, seat: Seat, now: Served, data: Path) -> None:
+    """Record what is served. Raises IdentityRefused if it would make something else of the log here."""
+    known = (data / MARKER_NAME).exists() and (data / VERSION).exists()
+    before = msgspec.json.decode((data / VERSION).read_bytes(), type=Served) if known else now
+    if before.rules != now.rules and not _is_unused(run, seat, data):
+        if bool(before.files) != bool(now.files):
             raise IdentityRefused(f"the log here is of the other way to replicate - {data}", "set files as before")
-        if before != now and not (now.by_files or run.host.keep_log):
-            what = f"{before.version.change_to(now.version)}: answered writes could vanish in a replay - {data}"
-            raise IdentityRefused(what, "undo the change; if it answers old requests alike, set host.keep_log")
+        if not run.host.keep_log:
+            raise _changed(before, now, data)
+    if before != now:
+        remove_tree(data.with_name("place"))  # a `contract` service would go on with the old code there
     replace_file(data / VERSION, msgspec.json.encode(now))
+
+
+def _is_unused(run: RunConfig, seat: Seat, data: Path) -> bool:
+    """Say whether a founder has seen no request yet, as after a typo in the first command."""
+    identity = Identity(seat.cluster, ReplicaId(seat.replica), seat.epoch, run.consensus)
+    return seat.token in seat.founders and not Stopped(data, identity).last_request()
+
+
+def _changed(before: Served, now: Served, data: Path) -> IdentityRefused:
+    if now.files:
+        what = f"the replicas have the files of {before.files}, not of {now.files} - {data}"
+        return IdentityRefused(what, f"undo the change; if they are to move there as they are, {KEEP_LOG}")
+    what = f"{before.version.change_to(now.version)}: answered writes could vanish in a replay - {data}"
+    return IdentityRefused(what, f"undo the change; if it answers old requests alike, {KEEP_LOG}")
 
 
 def sidecar_config(run: RunConfig, directories: Layout, seat: Seat) -> SidecarConfig:

@@ -1,0 +1,39 @@
+"""What may change under a host's log. Other refusals are in test_commands.py and test_serve.py."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from outlive.config import HostConfig, RunConfig
+from outlive.errors import IdentityRefused
+from outlive.ops.hosts import seat
+from outlive.ops.hosts.settings import lay_out
+from outlive.storage.identity import MARKER_NAME
+
+
+def start(home: Path, command: str, files: str = "", *, keep_log: bool = False) -> None:
+    (home / "host" / "data").mkdir(parents=True, exist_ok=True)
+    run = RunConfig(command=[command], files=files, data_dir=str(home / "host"), host=HostConfig(keep_log=keep_log))
+    lay_out(run, seat.Seat("bank", "token", "bank-1", replica=4))
+    (home / "host" / "data" / MARKER_NAME).touch()
+
+
+def test_by_files_the_command_may_change_and_the_directory_may_not(home: Path) -> None:
+    Path("data/sql").mkdir(parents=True)
+    start(home, "one", "data/sql")
+    start(home, "two", "data/sql")
+    with pytest.raises(IdentityRefused, match="the files of data/sql, not of data"):
+        start(home, "two", "data")
+    with pytest.raises(IdentityRefused, match="the other way"):
+        start(home, "two", keep_log=True)
+
+
+def test_a_new_version_does_not_run_in_the_old_ones_place(home: Path) -> None:
+    start(home, "one")
+    (place := home / "host" / "place").mkdir()
+    start(home, "one")
+    assert place.exists()
+    start(home, "two", keep_log=True)
+    assert not place.exists()
