@@ -191,3 +191,10 @@ def test_a_link_that_leads_elsewhere_makes_another_version(project: Path) -> Non
 def test_a_path_may_enter_the_project_by_a_link(tmp_path: Path) -> None:
     (tmp_path / "current").symlink_to(tmp_path / "2")
     assert moved(f"sqlite:///{tmp_path}/current/data", tmp_path / "2", "/PLACE") == "sqlite:////PLACE/data"
+    (tmp_path / "data").symlink_to("2/data")
+    assert moved(f"{tmp_path}/data/db", tmp_path / "2", "/PLACE") == "/PLACE/data/db"
+    assert moved(out := f"{tmp_path}/current/../shared", tmp_path / "2", "/PLACE") == out
+
+
+def test_the_host_in_a_url_is_not_the_project() -> None:
+    assert moved("http://app:80/ file:///app/a", Path("/app"), "/PLACE") == "http://app:80/ file:///PLACE/a"

@@ -22,7 +22,7 @@ from tests.replica.parts import Answer, Request, TinyService, free_address, hang
 
 from outlive import limits
 from outlive.errors import Misbehaviour
-from outlive.replica.drivers import CommandDriver, DirectoryDriver, HttpDriver, StateDriver
+from outlive.replica.drivers import CommandDriver, DirectoryDriver, HttpDriver, StateDriver, _target
 
 STATE = random.Random(1).randbytes(300_000)
 
@@ -411,3 +411,9 @@ def test_what_an_interrupted_restore_left_is_in_nobodys_way(place: Path) -> None
     restore(driver, state)
     assert described(place) == before
     assert [path.name for path in place.parent.iterdir()] == ["state"]
+
+
+def test_an_absolute_link_to_a_link_still_leads_by_that(tmp_path: Path) -> None:
+    (tmp_path / "stable").symlink_to(tmp_path / "1")
+    (tmp_path / "latest").symlink_to(tmp_path / "stable")
+    assert _target(tmp_path / "latest", tmp_path) == "stable"

@@ -219,9 +219,12 @@ async def test_a_contract_service_behind_the_log_gets_the_snapshot(contract: Cop
     await contract.ready(15)
     contract.ordering.trim(contract.ordering.base_at(10))
     contract.keeper.kept, contract.keeper.last_index = bodies(1, 4), 4
+    emptied = asyncio.Event()
+    contract.process.forget = emptied.set
     await contract.process.kill()
     await until(lambda: not contract.recovery.ready)
     await contract.ready(15)
+    assert emptied.is_set(), "an import may only add to what is there"
     assert contract.keeper.puts == 1
     assert contract.keeper.kept == bodies(1, 15)
     assert contract.keeper.bodies() == bodies(11, 15)

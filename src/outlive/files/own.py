@@ -55,8 +55,11 @@ def refuse_without_room(directory: Path, disk: Path, replicas: int) -> None:
 def below(path: str, directory: str) -> str | None:
     """Return the rest of an absolute path that enters `directory`, also by a link; None if it does not."""
     real = os.path.realpath(directory)
-    ends = (at for at, letter in enumerate(path + "/") if at and letter == "/" and path.startswith("/"))
-    return next((path[end:] for end in ends if os.path.realpath(path[:end]) == real), None)
+    for end in (at for at, letter in enumerate(path + "/") if at and letter == "/" and path.startswith("/")):
+        reached = os.path.realpath(path[:end])
+        if f"{reached}/".startswith(f"{real}/") and "/../" not in f"{path[end:]}/":
+            return reached.removeprefix(real) + path[end:]
+    return None
 
 
 def own_contents(own: Path) -> Iterator[FileChange]:

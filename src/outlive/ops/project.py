@@ -34,7 +34,7 @@ from outlive.replica.place import CACHE
 WORK = "work"
 """A replica's working copy of replicated files, beside the place of its service."""
 LINKED = frozenset({".venv", "venv", "node_modules"})
-ABSOLUTE = re.compile(r"(?<![\w.}-])(?:/[\w.-]+)+")
+ABSOLUTE = re.compile(r"(?<![\w.}-])(?<!:/)(?:/[\w.-]+)+")
 HIDDEN = re.compile(r"(?:^|/)\.[^/]*/")
 """Found in the name of what lies in a hidden directory."""
 LEFT_OUT = re.compile(rf"\.git|{CACHE.pattern}")
@@ -177,11 +177,14 @@ class Project:
 
 
 def moved(text: str, root: Path, place: str) -> str:
-    """Return `text` with paths into the project leading into `place`, and those that climb out of it made whole."""
+    """Return `text` with paths into the project leading into `place`, and those that climb out of it made whole.
+
+    The host in a URL is no path, though http://app looks like the project /app.
+    """
     if text.startswith("../"):
         return os.path.normpath(root / text)
     text = ABSOLUTE.sub(lambda path: _without_link(path[0], root), text)
-    return re.sub(rf"(?<![\w.-]){re.escape(str(root))}(?![\w.-])", lambda _: place, text)
+    return re.sub(rf"(?<![\w.-])(?<!:/){re.escape(str(root))}(?![\w.-])", lambda _: place, text)
 
 
 def _without_link(path: str, root: Path) -> str:

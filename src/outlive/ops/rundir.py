@@ -27,7 +27,7 @@ import msgspec
 
 from outlive.durable import remove_tree, replace_file
 from outlive.errors import IdentityRefused, Misuse, NetworkRefused, StorageBroken
-from outlive.ops.version import ALIKE_MAX, Stopped, Version, requests_at_stake
+from outlive.ops.version import ALIKE_MAX, Stopped, Version, drop_place, requests_at_stake
 from outlive.storage import Identity
 from outlive.storage.identity import STORE_NAME
 from outlive.storage.room import drop_ballast
@@ -170,7 +170,8 @@ class RunDirectory:
         if alike == cluster.versions and alike and not keep_log:
             self._close_log(cluster, alike[0].change_to(version))
             alike = []
-        self._forget("place")
+        for home in self.path.glob("r[0-9]*"):
+            drop_place(home, self.project)
         cluster = msgspec.structs.replace(cluster, versions=[version, *alike[: ALIKE_MAX - 1]])
         self.remember(cluster)
         return cluster

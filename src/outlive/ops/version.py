@@ -18,7 +18,8 @@ from typing import NamedTuple
 import msgspec
 
 from outlive.consensus.core import Persist
-from outlive.durable import fsync_path
+from outlive.durable import fsync_path, remove_tree
+from outlive.replica.place import Place
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME, claimed_mode
 from outlive.storage.lmdb import LmdbStore
@@ -121,6 +122,16 @@ class Stopped(NamedTuple):
             yield store
         finally:
             store.close()
+
+
+def drop_place(home: Path, old_project: Path) -> None:
+    """Have a replica's service run the new code. A `contract` service would go on in its old place.
+
+    If it has written there, the rest of its state goes too. Or its index would stand for files that are gone.
+    """
+    if (home / "place").exists() and Place(home / "place", old_project).strays():
+        remove_tree(home / "app")
+    remove_tree(home / "place")
 
 
 def requests_at_stake(replicas: Sequence[Stopped]) -> int:

@@ -326,7 +326,11 @@ def _target(link: Path, root: Path) -> str:
         raise Misbehaviour(
             f"the state holds a link out of its directory, to {target!r}", "have the service copy the file"
         )
-    return os.path.relpath(os.path.realpath(link), os.path.realpath(link.parent)) if os.path.isabs(target) else target
+    if not os.path.isabs(target):
+        return target
+    if Path(target).is_relative_to(root) and ".." not in Path(target).parts:
+        return os.path.relpath(target, link.parent)  # it may lead by another link, which may be changed later
+    return os.path.relpath(os.path.realpath(link), os.path.realpath(link.parent))
 
 
 def _extract(archive: tarfile.TarFile, root: Path) -> None:

@@ -151,7 +151,7 @@ class Starter:
         elif restorer.offline:
             await self._service.start_fresh(lambda: restorer.restore(snapshot))
         else:
-            await self._service.start_fresh()
+            await self._service.start_fresh(anew=True)  # an import may only add to what a `contract` service has
             await restorer.restore(snapshot)
         self._majority.differs_no_more()
         await self._remember(snapshot)

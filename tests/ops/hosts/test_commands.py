@@ -20,7 +20,8 @@ LOCAL = HOST + 'listen = "127.9.9.9"\n'
         ("serve -- true", HOST, "would talk in the clear"),
         ("serve -- true", "port = 9001\n" + LOCAL, "given twice"),
         ("serve -- no-such", LOCAL, "no such program: no-such"),
-        ("serve -- true", 'data_dir = "state"\n' + LOCAL, "inside the project"),
+        ("serve -- true", 'data_dir = "state"\n' + LOCAL, "overlaps with"),
+        ("serve -- true", 'data_dir = ".."\n' + LOCAL, "overlaps with"),
         ("serve -- true", 'files = "."\n' + LOCAL + 'mounted = "/usr"', "is not mounted at /usr"),
         ("machines init -- true", "", "no list of servers"),
         ("machines init a=x b=x c=y -- true", "", "name each once"),
@@ -49,3 +50,10 @@ def test_a_later_server_knows_the_others_and_no_archive_has_the_authority(outliv
         settings = tomllib.load(file)
     assert settings["command"] == ["env", "A=1", "true"]
     assert (settings["host"]["name"], settings["host"]["hosts"]) == ("w", ["x", "v", "z", "w"])
+
+
+def test_a_data_directory_with_other_files_is_left_alone(outlive: Outlive, home: Path) -> None:
+    (home / "srv" / "app" / "code").mkdir(parents=True)
+    Path("outlive.toml").write_text('data_dir = "../srv"\n' + LOCAL)
+    assert "holds somebody else's files" in outlive("serve", "--", "true").err
+    assert [path.name for path in (home / "srv").rglob("*")] == ["app", "code"]

@@ -80,6 +80,7 @@ def test_a_host_that_lost_its_disk_gets_a_new_number_and_the_state(hosts: Hosts,
     assert done.code == 1
     assert f"r2 does not reach r1 at {hosts.net}.1:1910" in done.out
     (hosts.home / "1" / "app" / "of-another-history").mkdir(parents=True)
+    (hosts.home / "1" / "sidecar.toml").touch()
     hosts.start(1)
     eventually((hosts.home / "1" / "removed" / "app").exists, 30, "what its service had is put aside")
     assert read(hosts.url(1)).value == 1

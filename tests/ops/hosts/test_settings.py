@@ -37,3 +37,14 @@ def test_a_new_version_does_not_run_in_the_old_ones_place(home: Path) -> None:
     assert place.exists()
     start(home, "two", keep_log=True)
     assert not place.exists()
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+def test_a_service_that_wrote_in_its_old_place_is_rebuilt_whole(home: Path, has_written: bool) -> None:
+    start(home, "one")
+    for name in ("place", "app"):
+        (home / "host" / name).mkdir()
+    if has_written:
+        (home / "host" / "place" / "upload").touch()
+    start(home, "two", keep_log=True)
+    assert (home / "host" / "app").exists() != has_written

@@ -61,7 +61,8 @@ def _refuse_misfit(host: HostConfig, own: Row, seated: Sequence[Row]) -> None:
     by_files = any(rules.startswith(BY_FILES) for rules in (own["rules"], *theirs))
     if own["rules"] not in theirs and (by_files or not host.keep_log):
         what = "the cluster runs another version of the service, or replicates other files"
-        raise Misuse(what, f"give this host the same; if its version answers old requests alike, {KEEP_LOG}")
+        other_way = "" if by_files else f"; if its version answers old requests alike, {KEEP_LOG}"
+        raise Misuse(what, f"give this host the same{other_way}")
     for row in seated:
         if 0 < len(row["hosts"]) < 3 and host.name not in row["hosts"]:
             what = f"{row['host']} does not list this host, so it would found a second cluster if it lost its disk"

@@ -1,7 +1,14 @@
-"""From a host's settings to those of its sidecar, with all that is refused before the host joins anything."""
+"""From a host's settings to those of its sidecar, with all that is refused before the host joins anything.
+
+DATA_DIR/data       the seat, the log, snapshots and the image
+         project    a copy of the user's directory; place: the copy of that in which the service runs
+         app, work  the service's {dir} and {files}
+         removed    what a former member has left, until the new one votes
+"""
 
 from __future__ import annotations
 
+import glob
 import hashlib
 import os
 from pathlib import Path
@@ -13,15 +20,16 @@ from outlive.config import RunConfig, SidecarConfig, TlsConfig, data_directory
 from outlive.durable import remove_tree, replace_file
 from outlive.errors import IdentityRefused, Misuse
 from outlive.ops import layout
-from outlive.ops.hosts.seat import Seat
+from outlive.ops.hosts.seat import FILE, Seat
 from outlive.ops.layout import Layout
 from outlive.ops.project import WORK, Project
-from outlive.ops.version import Stopped, Version
+from outlive.ops.version import Stopped, Version, drop_place
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME
 from outlive.transport.tls import TlsFiles
 from outlive.types import ReplicaId
 
+DIRECTORIES = ("data", "project", "place", "app", WORK, "removed")
 VERSION = "version.json"
 KEEP_LOG = "set OUTLIVE_HOST_KEEP_LOG=true for one start"
 BY_FILES = "files at "
@@ -54,6 +62,22 @@ def refuse_wrong(run: RunConfig) -> None:
     if run.storage == "memory":
         raise Misuse("a host could never start a second time - storage", 'use "sync" or "async"')
     layout.refuse_missing_program(run.command)
+    _refuse_shared_directory(run)
+
+
+def _runs_in_place(run: RunConfig) -> bool:
+    return bool(run.host.mounted) or Path.cwd() == Path("/")
+
+
+def _refuse_shared_directory(run: RunConfig) -> None:
+    """What is in the data directory gets replaced and deleted, so nothing of the user's may be there."""
+    home, hint = data_directory(run).resolve(), "give an empty data_dir elsewhere"
+    for own in filter(None, (None if _runs_in_place(run) else Path.cwd(), layout.files_directory(run))):
+        if home.is_relative_to(own.resolve()) or own.resolve().is_relative_to(home):
+            raise Misuse(f"the data directory overlaps with {own} - {home}", hint)
+    is_ours = os.path.exists(home / "sidecar.toml") or glob.glob(f"data/{FILE}*", root_dir=home)
+    if not is_ours and any(glob.glob(f"{name}/*", root_dir=home, include_hidden=True) for name in DIRECTORIES):
+        raise Misuse(f"the data directory holds somebody else's files - {home}", hint)
 
 
 def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
@@ -62,15 +86,15 @@ def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
     files = layout.files_directory(run)
     if mounted and not (os.path.isdir(mounted) and (home / WORK).is_dir() and (home / WORK).samefile(mounted)):
         raise Misuse(f"{home / WORK} is not mounted at {mounted} - host.mounted", "nothing there would be replicated")
-    in_place = bool(mounted) or here == Path("/")
-    if not in_place and home.is_relative_to(here):
-        raise Misuse(f"the data directory is inside the project - {home}", "give a data_dir elsewhere")
-    project = None if in_place else Project(here, large=run.copy, files=files)
+    project = None if _runs_in_place(run) else Project(here, large=run.copy, files=files)
     layout.refuse_unreached_files(run, project)
-    digests = project.copy(home / "project") if project else {}
+    digests = project.copy(home / "project.new") if project else {}
     known_as = mounted or (project and ("." if project.whole else project.link_to_files)) or "{files}"
     served = Served(known_as if files else "", Version(run.command, digests | {"host.version": run.host.version}))
     _admit(run, seat, served, home / "data")
+    if project is not None:
+        remove_tree(home / "project")
+        (home / "project.new").rename(home / "project")
     return Layout(home, home, project, home / "project"), served
 
 
@@ -84,7 +108,7 @@ def _admit(run: RunConfig, seat: Seat, now: Served, data: Path) -> None:
         if not run.host.keep_log:
             raise _changed(before, now, data)
     if before != now:
-        remove_tree(data.with_name("place"))  # a `contract` service would go on with the old code there
+        drop_place(data.parent, data.with_name("project"))
     replace_file(data / VERSION, msgspec.json.encode(now))
 
 
