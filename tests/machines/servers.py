@@ -21,6 +21,7 @@ for directory in /etc /var/lib; do
   mount -t overlay -o "lowerdir=$directory,upperdir=$0$directory,workdir=$0$directory.work" overlay $directory
 done
 mount -t tmpfs tmpfs /run
+mount -t tmpfs tmpfs /dev/shm
 mount -t tmpfs tmpfs /sys/fs/cgroup
 echo up
 exec catatonit -P
