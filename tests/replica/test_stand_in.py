@@ -271,7 +271,7 @@ async def test_a_service_that_does_not_start_there_is_given_up(
     """As one that listens on a port of its own choice."""
     monkeypatch.setattr(limits, "DRILL_SILENCE_SECONDS_MAX", 0.1)
 
-    async def never(prepare: Prepare | None = None) -> None:
+    async def never(prepare: Prepare | None = None, *, anew: bool = False) -> None:
         await asyncio.Event().wait()
 
     monkeypatch.setattr(drilled.process, "start_fresh", never)
