@@ -41,7 +41,6 @@ TESTED_ELSEWHERE = {
     "ops/hosts/joining.py": "real hosts join in tests/ops/hosts/test_serve.py",
     "ops/hosts/kubernetes.py": "meets the real API in tests/kubernetes",
     "ops/hosts/others.py": "real hosts ask and check each other in tests/machines",
-    "ops/hosts/pages.py": "asked by tests/ops/hosts/test_serve.py, by keepalived and by kubelets",
     "ops/hosts/pods.py": "real pods are lost and scaled in tests/kubernetes",
     "ops/hosts/redirect.py": "needs a network of its own: tests/machines",
     "ops/way.py": "what those two have in common: a contract",

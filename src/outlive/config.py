@@ -25,10 +25,11 @@ import msgspec
 from msgspec import Meta, Struct, field
 
 from outlive import limits
-from outlive.addresses import join_address
+from outlive.addresses import is_loopback, join_address
 from outlive.errors import Misuse
 from outlive.replica.answers import NOISE
 from outlive.strict_toml import Check, Sourced, defaults, nested, suggest
+from outlive.transport.tls import TlsFiles
 
 PIPELINE_HINT = (
     "leave it at 1: a service that lost its connection could have executed the later calls without the first"
@@ -247,6 +248,16 @@ class HostConfig(Struct, frozen=True, forbid_unknown_fields=True):
     def gate_port(self) -> int:
         """Where the other hosts bring their clients."""
         return self.peer_port + 1
+
+    @property
+    def certificates(self) -> TlsFiles:
+        """The files in `tls`."""
+        return TlsFiles.of(Path(self.tls), "replica")
+
+    @property
+    def admin_has_tls(self) -> bool:
+        """On loopback the admin listener speaks in the clear, as a sidecar's does."""
+        return bool(self.tls) and not is_loopback(self.listen)
 
 
 class RunConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

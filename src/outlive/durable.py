@@ -1,12 +1,15 @@
-"""Files that are there whole or not at all, whatever happens to the process or to the power."""
+"""Files that are there whole or not at all, whatever happens to the process or to the power; and whole trees."""
 
 from __future__ import annotations
 
+import ctypes
 import os
 import shutil
 import subprocess
 import sys
 from pathlib import Path
+
+_LIBC = ctypes.CDLL(None, use_errno=True)
 
 
 def replace_file(path: Path, data: bytes, mode: int | None = None) -> None:
@@ -70,12 +73,20 @@ def copy_tree(source: Path, to: Path) -> None:
 
     A process does it: thousands of files copied by a thread of ours would hold up the event loop.
     """
-    _run("cp", "--archive", "--reflink=auto", "--no-target-directory", source, to)
+    command = (program("cp"), "--archive", "--reflink=auto", "--no-target-directory", source, to)
+    done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
+    if done.returncode:
+        raise ChildProcessError(done.stderr.partition("\n")[0])
 
 
 def sync_file_system(path: Path) -> None:
     """Make everything durable that is on the same file system. Raises OSError."""
-    _run("sync", "--file-system", path)
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        if _LIBC.syncfs(descriptor):
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(path))
+    finally:
+        os.close(descriptor)
 
 
 def program(name: str) -> str:
@@ -83,10 +94,14 @@ def program(name: str) -> str:
     return shutil.which(name, path=os.path.dirname(sys.executable)) or name
 
 
-def _run(name: str, *words: str | Path) -> None:
-    done = subprocess.run([program(name), *words], capture_output=True, text=True, errors="replace", check=False)
-    if done.returncode:
-        raise ChildProcessError(done.stderr.partition("\n")[0])
+def below(path: str, directory: str) -> str | None:
+    """Return the rest of an absolute path that enters `directory`, also by a link; None if it does not."""
+    real = os.path.realpath(directory)
+    for end in (at for at, letter in enumerate(path + "/") if at and letter == "/" and path.startswith("/")):
+        reached = os.path.realpath(path[:end])
+        if f"{reached}/".startswith(f"{real}/") and "/../" not in f"{path[end:]}/":
+            return reached.removeprefix(real) + path[end:]
+    return None
 
 
 def fsync_path(path: Path) -> None:

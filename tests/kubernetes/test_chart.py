@@ -98,7 +98,7 @@ def test_nothing_is_lost_with_pods_a_cable_and_a_node(kube: Kube) -> None:
         release.whole()
     for line in tasks.notes.splitlines():
         if line.startswith("  ") and "port-forward" not in line:
-            said = kube(f"{line} || {line}" if "doctor" in line else line)  # a busy host may answer too late
+            said = kube(line)
     assert "the write has outlived tasks-" in said
     with Writer(tasks.url, TASKS, lambda number: {"title": str(number)}) as one, Writer(counter.url) as two:
         for release, writer in ((tasks, one), (counter, two)):

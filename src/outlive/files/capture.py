@@ -25,12 +25,12 @@ from typing import NamedTuple
 import structlog
 
 from outlive import limits
+from outlive.durable import below
 from outlive.files.appends import Appends
 from outlive.files.changes import Change, File, Folder, Gone, Link, Moved, Path, Permit, Rights, Size, Unread, Write
 from outlive.files.compare import differences
 from outlive.files.contents import CHANGED, is_left_out, is_too_long, rights_of
 from outlive.files.open_files import Pids
-from outlive.files.own import below
 from outlive.files.sqlite import LOG, WalFollower, follow, uses_log
 from outlive.files.unreported import Unreported
 from outlive.files.watch import Watch

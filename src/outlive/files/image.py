@@ -15,12 +15,12 @@ that nothing later has been written there. What was taken away is kept until a l
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from outlive.durable import sync_file_system
 from outlive.files.changes import (
     Change,
     File,
@@ -39,8 +39,6 @@ from outlive.files.contents import contents, rights_of
 from outlive.files.keys import Keys
 from outlive.files.owned import above, copy, create, is_directory, opened, permit, reached, remove, rename, write
 from outlive.files.sqlite import fold
-
-_LIBC = ctypes.CDLL(None, use_errno=True)
 
 
 class Image:
@@ -80,9 +78,7 @@ class Image:
 
         The file system is asked as a whole: files that get another name meanwhile could not be found one by one.
         """
-        with opened(self._root, os.O_RDONLY) as root:
-            if _LIBC.syncfs(root):
-                raise OSError(ctypes.get_errno(), "the image can't be written to the disk")
+        sync_file_system(self.files.parent)
 
     def contents(self) -> Iterator[Change]:
         """Yield what makes an empty directory like the image after a crash: as it was at the stored place, or newer.

@@ -52,16 +52,6 @@ def refuse_without_room(directory: Path, disk: Path, replicas: int) -> None:
         raise StorageBroken(f"{what}, and {room.free >> 20} are free - {disk}", "make room, or give another --data-dir")
 
 
-def below(path: str, directory: str) -> str | None:
-    """Return the rest of an absolute path that enters `directory`, also by a link; None if it does not."""
-    real = os.path.realpath(directory)
-    for end in (at for at, letter in enumerate(path + "/") if at and letter == "/" and path.startswith("/")):
-        reached = os.path.realpath(path[:end])
-        if f"{reached}/".startswith(f"{real}/") and "/../" not in f"{path[end:]}/":
-            return reached.removeprefix(real) + path[end:]
-    return None
-
-
 def own_contents(own: Path) -> Iterator[FileChange]:
     """Yield what makes the first image. Raises Misuse if there is no such directory."""
     if not own.is_dir():

@@ -61,7 +61,7 @@ def of_machine(run: RunConfig) -> Iterator[Finding]:
     if run.files:
         yield _watches(home / WORK if os.path.exists(home / WORK) else Path(run.files))
     if run.host.tls:
-        yield _certificate(TlsFiles.of(Path(run.host.tls), "replica"))
+        yield _certificate(run.host.certificates)
 
 
 def before_start(run: RunConfig) -> Iterator[Finding]:

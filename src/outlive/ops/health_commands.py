@@ -127,5 +127,7 @@ def _living(run: RunConfig, at: Listener) -> list[Finding]:
     if not any("seat" in row for row in rows):
         return [*found, *checks.of_machine(run)]
     for row in client.ask(f"{at.url}/cluster/checks", seconds=GATHER_SECONDS_MAX, tls=at.tls)["replicas"]:
+        if "findings" not in row:
+            found.append(Finding("checks", "warning", f"not made: {row['why']}", "ask again", row["name"]))
         found += [Finding(**one | {"host": row["name"]}) for one in row.get("findings", ())]
     return found

@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal, NamedTuple
 import typer
 
 from outlive import config, limits
-from outlive.addresses import is_loopback, is_unspecified, join_address
+from outlive.addresses import is_unspecified, join_address
 from outlive.errors import Misuse
 from outlive.ops import client
 from outlive.ops.rundir import RunDirectory, RunInfo
@@ -88,9 +88,9 @@ def sidecar_listener(
     if data_dir is not None or not (run := config.load_run({}, file).run).host.name:
         return None
     address = join_address("localhost" if is_unspecified(run.host.listen) else run.host.listen, run.admin_port)
-    if not run.host.tls or is_loopback(run.host.listen):
+    if not run.host.admin_has_tls:
         return Listener(f"http://{address}")
-    return Listener(f"https://{address}", Credentials(TlsFiles.of(Path(run.host.tls), "replica")).client)
+    return Listener(f"https://{address}", Credentials(run.host.certificates).client)
 
 
 def ask(

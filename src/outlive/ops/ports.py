@@ -106,7 +106,7 @@ def holders_of(ports: Sequence[int]) -> dict[int, str]:
 
 def refuse_taken(run: RunConfig, numbers: Sequence[int] = ()) -> None:
     """Raise NetworkRefused, with a line for each taken port of a host, or of these replicas of a run."""
-    options, at = (of_host(run), run.host.listen) if run.host.name else (_of_run(run, numbers), HOST)
+    options, at = (_of_host(run), run.host.listen) if run.host.name else (_of_run(run, numbers), HOST)
     way_out = "end it, or choose another" if run.host.name else "end it, choose another, or give 0"
     holders = holders_of([port for port in options if not _is_free(port, at)])
     problems = [f"port {port} is taken by {holder} - {options[port]} - {way_out}" for port, holder in holders.items()]
@@ -114,7 +114,7 @@ def refuse_taken(run: RunConfig, numbers: Sequence[int] = ()) -> None:
         raise NetworkRefused("\n".join(problems))
 
 
-def of_host(run: RunConfig) -> dict[int, str]:
+def _of_host(run: RunConfig) -> dict[int, str]:
     """Return the ports of a host's sidecar, each with the setting that moves it."""
     pairs = {run.admin_port: "admin_port", run.host.peer_port: "host.peer_port"}
     return {run.port: "port"} | {base + i: key for base, key in pairs.items() for i in (0, 1)}

@@ -25,9 +25,8 @@ from typing import NamedTuple
 
 from outlive import limits
 from outlive.config import PROJECT_FILE
-from outlive.durable import remove_tree
+from outlive.durable import below, remove_tree
 from outlive.errors import Misuse
-from outlive.files.own import below
 from outlive.ops.rundir import is_run_directory
 from outlive.replica.place import CACHE
 

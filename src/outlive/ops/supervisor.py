@@ -278,9 +278,11 @@ class Supervisor:
         doubted = any(row.get("log_kept") for row in rows) or (before.snapshots_doubted and not all_ready)
         now = msgspec.structs.replace(before, founded=founded, snapshots_doubted=doubted)
         if now != before:
-            with contextlib.suppress(OSError):  # a full disk must not end the run; the next poll tries again
+            try:
                 self._directory.remember(now)
                 self._cluster = now
+            except OSError as error:  # a full disk must not end the run; the next poll tries again
+                self._display.note(f"can't write to {self._directory.path}: {error.strerror}")
 
     async def _ask(self, pool: ThreadPoolExecutor, child: Child) -> None:
         name = child.name

@@ -30,7 +30,7 @@ from typing import IO, Protocol, cast
 
 from outlive import limits
 from outlive.addresses import split_address
-from outlive.durable import fsync_path, remove_tree
+from outlive.durable import below, fsync_path, remove_tree
 from outlive.errors import Misbehaviour
 
 PIECE_BYTES = 64 * 1024
@@ -326,11 +326,8 @@ def _target(link: Path, root: Path) -> str:
         raise Misbehaviour(
             f"the state holds a link out of its directory, to {target!r}", "have the service copy the file"
         )
-    if not os.path.isabs(target):
-        return target
-    if Path(target).is_relative_to(root) and ".." not in Path(target).parts:
-        return os.path.relpath(target, link.parent)  # it may lead by another link, which may be changed later
-    return os.path.relpath(os.path.realpath(link), os.path.realpath(link.parent))
+    inside = below(target, str(root))
+    return target if inside is None else os.path.relpath(f"{root}{inside}", link.parent)
 
 
 def _extract(archive: tarfile.TarFile, root: Path) -> None:

@@ -78,6 +78,7 @@ def test_a_host_that_lost_its_disk_gets_a_new_number_and_the_state(hosts: Hosts,
     hosts.kill(1, disk=True)
     done = outlive("doctor", "--admin", hosts.url(2, 1901))
     assert done.code == 1
+    assert "‼ r1 checks: not made" in done.out
     assert f"r2 does not reach r1 at {hosts.net}.1:1910" in done.out
     (hosts.home / "1" / "app" / "of-another-history").mkdir(parents=True)
     (hosts.home / "1" / "sidecar.toml").touch()

@@ -69,9 +69,10 @@ def write(plan: Plan, directory: Path, new: Iterable[str]) -> list[Path]:
 
 def _files(plan: Plan, label: str, directory: Path) -> dict[str, str]:
     home, unit = f"etc/outlive/{plan.name}", f"etc/systemd/system/outlive-{plan.name}"
-    certificates = zip(TlsFiles.of(Path(home, "tls"), "replica"), TlsFiles.of(directory, label), strict=True)
-    files = {str(to): source.read_text() for to, source in certificates}
-    files[f"{home}/outlive.toml"] = dump(_settings(plan, label))
+    settings = _settings(plan, label)
+    certificates = zip(settings.host.certificates, TlsFiles.of(directory, label), strict=True)
+    files = {str(to.relative_to("/")): source.read_text() for to, source in certificates}
+    files[f"{home}/outlive.toml"] = dump(settings)
     files[f"{unit}.service"] = _filled("outlive.service", plan, redirect=_redirect(plan))
     if plan.address:
         router = ipaddress.ip_address(plan.address).packed[-1] or 255  # unique on the network, as the address is

@@ -8,16 +8,15 @@ import functools
 import time
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
 from outlive import __version__, limits
-from outlive.addresses import is_loopback, join_address
+from outlive.addresses import join_address
 from outlive.config import RunConfig
 from outlive.errors import OutliveError
 from outlive.ops import client
 from outlive.ops.checks import Finding, Level, finding
-from outlive.transport.tls import Credentials, TlsFiles
+from outlive.transport.tls import Credentials
 
 Row = dict[str, Any]
 """What a host has answered. If it has not, its `state` is "silent", and `why` says more."""
@@ -33,7 +32,7 @@ class Others:
 
     def __init__(self, run: RunConfig) -> None:
         self._run = run
-        self.credentials = Credentials(TlsFiles.of(Path(run.host.tls), "replica")) if run.host.tls else None
+        self.credentials = Credentials(run.host.certificates) if run.host.admin_has_tls else None
         self._threads = ThreadPoolExecutor(2 * limits.REPLICAS_MAX)
         """Not the loop's own, which writes wait for: a dead host holds a thread for seconds."""
 
@@ -44,7 +43,7 @@ class Others:
     async def ask(self, host: str, path: str, **options: Any) -> Row:
         """Ask one host. For the options, and what is raised, see `client.ask`."""
         tls = None
-        if self.credentials is not None and not is_loopback(self._run.host.listen):
+        if self.credentials is not None:
             self.credentials.refresh()
             tls = self.credentials.client
         url = f"{'https' if tls else 'http'}://{join_address(host, self._run.admin_port)}{path}"

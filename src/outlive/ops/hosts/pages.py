@@ -24,6 +24,9 @@ from outlive.types import Outcome
 PUBLIC = (b"/livez", b"/readyz", b"/healthcheck", b"/metrics")
 LEADER_TICKS = round(0.9 / limits.TICK_SECONDS)
 """keepalived asks once a second. A question that stays open in between hears of an election at once."""
+ANSWERING_MAX = 16
+"""Pages that are being made at once. The work goes on when a client leaves, so its connection is no bound."""
+BUSY = problem(503, "overloaded", "Too many questions at once", "ask again", retryable=True, retry_after=1)
 OK = Outcome(200, b"", b"ok\n")
 FOLLOWS = Outcome(503, b"", b"follower\n")
 JOINING = problem(503, "joining", "This host is no member yet", "see `outlive status`")
@@ -50,12 +53,18 @@ class Pages:
         if request.target == b"/status":
             respond(_json(self.status()), b"", False)
         elif request.target in (b"/checks", b"/cluster/status", b"/cluster/checks"):
-            self._answering.add(task := asyncio.create_task(self._answer(request.target.decode(), respond)))
-            task.add_done_callback(self._answering.discard)
+            self._answer_later(request.target.decode(), respond)
         elif self.sidecar is not None:
             self.sidecar.handle(request, respond)
         else:
             respond(OK if request.target == b"/livez" else JOINING, b"", False)
+
+    def _answer_later(self, path: str, respond: Respond) -> None:
+        if len(self._answering) >= ANSWERING_MAX:
+            respond(BUSY, b"", False)
+            return
+        self._answering.add(task := asyncio.create_task(self._answer(path, respond)))
+        task.add_done_callback(self._answering.discard)
 
     async def _answer(self, path: str, respond: Respond) -> None:
         if path == "/checks":

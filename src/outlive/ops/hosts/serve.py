@@ -16,7 +16,7 @@ import msgspec
 import structlog
 
 from outlive import __version__
-from outlive.addresses import is_loopback, join_address, split_address
+from outlive.addresses import join_address, split_address
 from outlive.config import RunConfig, SidecarConfig, data_directory
 from outlive.durable import fsync_path, remove_tree, replace_file
 from outlive.errors import IdentityRefused, OutliveError, StorageBroken
@@ -28,6 +28,7 @@ from outlive.ops.hosts import seat as seats
 from outlive.ops.hosts.others import ASK_SECONDS_MAX, NEW_SETTINGS, Others, Row
 from outlive.ops.hosts.pages import Pages, Probes
 from outlive.ops.hosts.pods import Pods
+from outlive.ops.hosts.settings import REMOVED
 from outlive.ops.members import Members
 from outlive.ops.sidecar import Sidecar, log_as, run_process
 from outlive.storage.room import drop_ballast
@@ -38,8 +39,6 @@ log = structlog.get_logger(room="hosts")
 
 JOIN_PAUSE_SECONDS = 0.5
 FIRST_CHECK_SECONDS, CHECK_SECONDS = 3.0, 60.0
-REMOVED = "removed"
-"""Holds the data of a host's former member, until the new one has caught up."""
 
 
 def serve(run: RunConfig) -> int:
@@ -92,7 +91,7 @@ class Host:
 
     async def _listen(self) -> None:
         host, port, credentials = self._run.host.listen, self._run.admin_port, self._others.credentials
-        tls = credentials.server if credentials and not is_loopback(host) else None
+        tls = credentials.server if credentials else None
         await HttpServer(self._pages).listen(join_address(host, port), tls=tls)
         await HttpServer(Probes(self._pages)).listen(join_address(host, port + 1))
 

@@ -26,10 +26,10 @@ from outlive.ops.project import WORK, Project
 from outlive.ops.version import Stopped, Version, drop_place
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME
-from outlive.transport.tls import TlsFiles
 from outlive.types import ReplicaId
 
-DIRECTORIES = ("data", "project", "place", "app", WORK, "removed")
+REMOVED = "removed"
+DIRECTORIES = ("data", "project", "place", "app", WORK, REMOVED)
 VERSION = "version.json"
 KEEP_LOG = "set OUTLIVE_HOST_KEEP_LOG=true for one start"
 BY_FILES = "files at "
@@ -145,6 +145,6 @@ def sidecar_config(run: RunConfig, directories: Layout, seat: Seat) -> SidecarCo
         ip=host.ip,
         client=join_address(host.listen, run.port),
         admin=join_address(host.listen, run.admin_port),
-        tls=TlsConfig(*map(str, TlsFiles.of(Path(host.tls), "replica"))) if host.tls else None,
+        tls=TlsConfig(*map(str, host.certificates)) if host.tls else None,
         insecure=host.insecure,
     )
