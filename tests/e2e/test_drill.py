@@ -75,7 +75,7 @@ def statuses(cluster: Cluster) -> list[dict[str, Any]]:
 
 
 def drilled(found: list[dict[str, Any]], result: str) -> list[dict[str, Any]]:
-    """Return those whose last drill ended so."""
+    """Return those whose last drill ended so. While a slow one is under way, the next may fall to another replica."""
     return [one for one in found if one["snapshots"]["drill"]["result"] == result]
 
 
@@ -95,7 +95,7 @@ def test_a_service_that_refuses_its_snapshot_keeps_its_log_and_starts_from_it(cl
     """Each snapshot is taken, and none can be put back."""
     noted = Noted(clusters, *STRICT)
     found = noted.until(lambda found: bool(drilled(found, "failed")), "a drill has failed")
-    (one,) = drilled(found, "failed")
+    (one, *_) = drilled(found, "failed")
     assert one["snapshots"]["drill"]["why"] == "PUT /snapshot is answered with 413"
     with Client(one["admin_url"]) as admin:
         assert b"\noutlive_log_kept 1.0\n" in admin.ask("GET", "/metrics").body
@@ -121,7 +121,7 @@ def test_copies_of_a_service_that_forgets_begin_with_the_log(clusters: Clusters)
     refusal = noted.until_refused()
     assert b"/text of its state (the service does not take it back)" in refusal.body
     found = statuses(noted.cluster)
-    (one,) = drilled(found, "failed")
+    (one, *_) = drilled(found, "failed")
     assert one["log_kept"]
     assert {one["log_begins"] for one in found} == {0}
     noted.cluster.kill("r1", "app")
@@ -138,7 +138,7 @@ def test_chance_that_no_answer_shows_is_found_in_the_state_and_no_write_follows(
     noted = Noted(clusters, "--ids")
     assert b"/id of its state (random ids)" in noted.until_refused().body
     found = statuses(noted.cluster)
-    (one,) = drilled(found, "parted")
+    (one, *_) = drilled(found, "parted")
     assert one["snapshots"]["drill"]["why"].endswith("/id; the likely cause: random ids")
     assert one["log_kept"]
     assert {one["log_begins"] for one in found} == {0}

@@ -71,10 +71,10 @@ def running_sum(writes: list[Operation], began_at: int) -> int:
 def judge_disks(lab: Lab, *doubtful: int) -> int:
     """Stop all that runs, in good order, and compare their logs slot by slot (I3, I4); returns the slots compared.
 
-    The log of a replica that is `doubtful` may be refused when it is opened.
+    The log of a replica that is `doubtful` may be refused when it is written or opened.
     """
     running = lab.running()
-    lab.drain()
+    lab.drain(*doubtful)
     logs = []
     for number in running:
         try:

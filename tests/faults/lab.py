@@ -21,6 +21,7 @@ from tests.faults.link import Proxy, Shape
 from tests.faults.network import CLIENTS, Fault, Link, Network, address, between, inside
 
 from outlive.config import AppConfig, Consensus, SidecarConfig
+from outlive.errors import StorageBroken
 from outlive.strict_toml import dump
 
 READY_SECONDS_MAX = 30.0
@@ -31,6 +32,8 @@ REQUEST_SECONDS = 3.0
 ROOT = Path(__file__).parents[2]
 TROUBLES = ("Traceback", "invariant broken")
 """What no log may ever hold (I8)."""
+ENDED_BY_DAMAGE = (StorageBroken.exit_code, -signal.SIGBUS, -signal.SIGSEGV, -signal.SIGABRT)
+"""LMDB reports a damaged page, follows it to where no page is, or fails an assertion."""
 
 
 class Lab:
@@ -136,13 +139,14 @@ class Lab:
         """Wait for a sidecar to end by itself, and return its exit code."""
         return self.processes[number].wait(seconds_max)
 
-    def drain(self) -> None:
-        """Have every replica that runs end in good order; each must."""
+    def drain(self, *damaged: int) -> None:
+        """Have every replica that runs end in good order. One with a `damaged` log may find that out instead."""
         running = self.running()
         for number in running:
             self.signal(number, signal.SIGTERM)
         codes = {number: self.exit_code(number, DRAIN_SECONDS_MAX) for number in running}
-        assert not any(codes.values()), codes
+        for number, code in codes.items():
+            assert code == 0 or (number in damaged and code in ENDED_BY_DAMAGE), codes
 
     def close(self) -> None:
         """End everything, whatever state it is in."""

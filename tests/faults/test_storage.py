@@ -15,7 +15,7 @@ import pytest
 from tests.e2e.harness import Client, Cluster, Clusters, PersistentClient, add, eventually
 from tests.faults.damage import flip, places
 from tests.faults.judge import PROGRESS_SECONDS_MAX, judge, judge_disks
-from tests.faults.lab import Lab, running
+from tests.faults.lab import ENDED_BY_DAMAGE, Lab, running
 from tests.faults.load import Load
 from tests.faults.network import run
 from tests.faults.strace import COMMIT, FAILS, FULL, KILLS, sabotage, slowed
@@ -85,12 +85,19 @@ def test_a_slow_disk_slows_nobody_else(lab: Lab) -> None:
 
 
 def test_a_log_cut_short_under_a_running_replica_ends_it_and_is_refused(lab: Lab) -> None:
-    """A page past the end of a mapped file is a SIGBUS."""
+    """A page past the end of a mapped file is a SIGBUS.
+
+    A commit that is under way makes the file long again, with holes that only the next start reads. So it is cut again.
+    """
+
+    def ends_when_cut() -> bool:
+        os.truncate(data_file(lab), 4 * 4096)
+        return VICTIM not in lab.running()
+
     with load_of(lab) as load:
         load.wait_progress(PROGRESS_SECONDS_MAX, writes=100)
-        os.truncate(data_file(lab), 4 * 4096)
-        code = lab.exit_code(VICTIM)
-        assert code in (StorageBroken.exit_code, -signal.SIGBUS), code
+        eventually(ends_when_cut, 30, "the replica ends")
+        assert lab.exit_code(VICTIM) in ENDED_BY_DAMAGE
         assert refuses(lab, VICTIM)
         load.wait_progress(PROGRESS_SECONDS_MAX)
     judge(lab, load)

@@ -34,8 +34,10 @@ def test_what_failed_for_a_moment_at_all_copies_stops_no_writes(services: Servic
     shop = services.uvicorn("shop")
     with PersistentClient(shop.urls()) as client:
         assert sell(client, "tea") == 201
+        shop.settled()  # the third copy must meet the lock at the same request as the others
         lock.touch()
         assert sell(client, "milk") == 500
+        shop.settled()
         lock.unlink()
         assert sell(client, "sugar") == 201
         shop.kill("r1", "app")
