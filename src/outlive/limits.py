@@ -478,6 +478,9 @@ DRILL_SILENCE_SECONDS_MAX = 300.0
 """A stand-in that gets no further for so long is given up: it has to start and to take its whole state meanwhile, on a
 busy machine with what others leave of the processor."""
 
+READ_BACK_SECONDS_MAX = 60.0
+"""A restored copy waits so long to hear whether it holds the snapshot's state. Then an older start is the safer way."""
+
 DRILL_RESTORES = 6
 """So many times a state is put back and taken again before a difference counts: two items in a chance order are in the
 same one half of the time."""

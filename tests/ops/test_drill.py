@@ -51,7 +51,7 @@ def test_a_stand_in_has_a_port_and_places_of_its_own(tmp_path: Path) -> None:
     )
     hooks = SnapshotConfig(driver="command", capture=["get", "localhost:3001"], restore=["put", f"{own}/x"])
     living = msgspec.structs.replace(living, snapshot=hooks)
-    home = tmp_path / "home"
+    home = tmp_path / "drill"
     told = drill.stand_in_config(living, home)
     port = told.app.address.removeprefix("127.0.0.1:")
     assert port not in ("3001", told.client.removeprefix("127.0.0.1:"))
@@ -82,7 +82,7 @@ def test_a_stand_in_has_a_port_and_places_of_its_own(tmp_path: Path) -> None:
 def test_where_no_second_copy_can_be_started_it_is_said(tmp_path: Path, changes: dict[str, Any], why: str) -> None:
     living = msgspec.structs.replace(drilled(tmp_path, ["app"]), **changes)
     assert drill.why_not(living) == why
-    assert (drill.stage(living) is None) == bool(why)
+    assert (drill.stage(living, "drill") is None) == bool(why)
 
 
 # --- the process -----------------------------------------------------------------------------------------------------

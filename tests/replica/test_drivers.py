@@ -292,7 +292,7 @@ def test_a_link_out_of_the_directory_is_no_state(place: Path) -> None:
         captured(DirectoryDriver(place))
 
 
-def test_hard_links_become_files_and_sockets_stay_out(place: Path) -> None:
+def test_hard_links_are_kept_and_sockets_stay_out(place: Path) -> None:
     (place / "one").write_bytes(b"same")
     (place / "two").hardlink_to(place / "one")
     with socket.socket(socket.AF_UNIX) as listener:
@@ -300,7 +300,16 @@ def test_hard_links_become_files_and_sockets_stay_out(place: Path) -> None:
         state = captured(DirectoryDriver(place))
     restore(DirectoryDriver(place), state)
     assert {name: data for name, (_, data) in described(place).items()} == {"one": b"same", "two": b"same"}
-    assert (place / "one").stat().st_nlink == 1
+    assert (place / "one").samefile(place / "two")
+
+
+def test_extended_attributes_are_kept(place: Path) -> None:
+    (place / "folder").mkdir()
+    (place / "file").touch()
+    for path in place.iterdir():
+        os.setxattr(path, "user.a=b", b"\xff\0")
+    restore(DirectoryDriver(place), captured(DirectoryDriver(place)))
+    assert [os.getxattr(path, "user.a=b") for path in place.iterdir()] == [b"\xff\0"] * 2
 
 
 def test_a_file_that_changes_meanwhile_is_no_state(place: Path) -> None:
@@ -362,7 +371,7 @@ HOSTILE: dict[str, Callable[[], bytes]] = {
     "links in a row": lambda: archive(
         member("d", tarfile.DIRTYPE), member("x", tarfile.SYMTYPE, "y/../../beside"), member("y", tarfile.SYMTYPE, "d")
     ),
-    "hard link": lambda: archive(member("a"), member("b", tarfile.LNKTYPE, "a")),
+    "hard link": lambda: archive(member("b", tarfile.LNKTYPE, "../beside")),
     "device": lambda: archive(member("null", tarfile.CHRTYPE)),
     "pipe": lambda: archive(member("pipe", tarfile.FIFOTYPE)),
     "no archive": lambda: b"nonsense" * 1000,

@@ -274,7 +274,7 @@ def saving(config: SidecarConfig) -> Saving | None:
         return None
     schedule = Schedule(ReplicaId(config.replica), config.snapshot.entries, config.snapshot.bytes)
     store = SnapshotStore(Path(config.data_dir) / "snapshots", config.cluster)
-    return Saving(store, state, schedule, drill.stage(config))
+    return Saving(store, state, schedule, drill.stage(config, "drill"), drill.stage(config, "read-back"))
 
 
 def _front_url(address: str) -> str:

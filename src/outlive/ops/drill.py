@@ -26,9 +26,7 @@ from outlive.replica.drill import Stage
 from outlive.replica.stand_in import Report
 from outlive.strict_toml import dump
 
-SETTINGS, REPORT, OUTPUT = "stand-in.toml", "report.json", "drill.log"
-NAME = "drill"
-"""What the stand-in is told to be called: a service that finds its state by the name must not find a living copy's."""
+SETTINGS, REPORT = "stand-in.toml", "report.json"
 
 
 def why_not(config: SidecarConfig) -> str:
@@ -42,16 +40,19 @@ def why_not(config: SidecarConfig) -> str:
     return "" if config.app.place else "without app.place, a second copy would write where the living one does"
 
 
-def stage(config: SidecarConfig) -> Stage | None:
-    """Where the drills of this replica take place, if there are any."""
-    home = Path(config.data_dir) / "drill"
+def stage(config: SidecarConfig, name: str) -> Stage | None:
+    """Where this replica's stand-ins of that name run, if it can have any.
+
+    They are told the name: a service that finds its state by the replica's name must not find a living copy's.
+    """
+    home = Path(config.data_dir) / name
     return None if why_not(config) else Stage(home, lambda: perform(config, home))
 
 
 async def perform(config: SidecarConfig, home: Path) -> Report:
     """Have a process carry out the drill in `home`. Raises ChildProcessError if that is killed."""
     (home / SETTINGS).write_text(dump(stand_in_config(config, home)))
-    output = Path(config.data_dir) / OUTPUT
+    output = home.with_suffix(".log")
     parent = os.getpid()
 
     def before_exec() -> None:
@@ -108,7 +109,7 @@ def stand_in_config(config: SidecarConfig, home: Path) -> SidecarConfig:
             app,
             address=f"{ports.HOST}:{free.app}",
             command=[moved(word) for word in app.command or ()],
-            env={name: moved(value) for name, value in app.env.items()} | {"OUTLIVE_REPLICA": NAME},
+            env={name: moved(value) for name, value in app.env.items()} | {"OUTLIVE_REPLICA": home.name},
             start_seconds=limits.DRILL_SILENCE_SECONDS_MAX,
             state_dir=state_dir,
             place=place,

@@ -24,7 +24,7 @@ from typing import Any
 import msgspec
 
 from outlive import limits
-from outlive.replica.drivers import DirectoryDriver
+from outlive.replica.drivers import DirectoryDriver, attributes
 from outlive.storage.snapshots import Snapshot
 
 WHOLE = "the state"
@@ -90,6 +90,8 @@ def _of_directories(one: Path, other: Path) -> Iterator[Difference]:
         kinds = [_kind(place / name) for place in (one, other)]
         if kinds[0] != kinds[1]:
             yield Difference(name, "which only one has" if "" in kinds else "which is another kind of file", CHANCE)
+        elif kinds[0] and attributes(one / name) != attributes(other / name):
+            yield Difference(name, "its extended attributes", CHANCE)
         elif kinds[0] == "file" and (name in databases or not filecmp.cmp(one / name, other / name, shallow=False)):
             yield from _of_files(name, one / name, other / name)
 

@@ -15,6 +15,7 @@ or a directory, of which nothing is known: it has to be replaced by a fresh one.
 from __future__ import annotations
 
 import contextlib
+import errno
 import http.client
 import os
 import shutil
@@ -34,6 +35,8 @@ from outlive.durable import below, fsync_path, remove_tree
 from outlive.errors import Misbehaviour
 
 PIECE_BYTES = 64 * 1024
+_ATTRIBUTE = "OUTLIVE.xattr."
+"""Begins the key of an extended attribute in an archive. Name and value are in hex, for they may be any bytes."""
 
 
 class Sink(Protocol):
@@ -231,7 +234,7 @@ class DirectoryDriver:
 
     The service must have written all its state to files when it answers a call, and write nothing while it has none.
     What it keeps elsewhere, as `strays` tells, would be lost with the log, so there is no capture then. Hard links
-    become files of their own, sockets and pipes are left out.
+    and the extended attributes of users are kept, sockets and pipes are left out.
     """
 
     name = "directory"
@@ -248,13 +251,14 @@ class DirectoryDriver:
             what = f"the service writes {strays[0]} to its working directory, which no snapshot holds"
             raise Misbehaviour(what, "have it write to OUTLIVE_STATE_DIR, or {dir} on its command line")
         before = _stamps(self._directory)
+        names: dict[int, str] = {}
         with tarfile.open(
             fileobj=cast("IO[bytes]", _Output(sink)), mode="w|", bufsize=PIECE_BYTES, format=tarfile.PAX_FORMAT
         ) as archive:
             for path in _walk(self._directory):
                 deadline.check()
                 with contextlib.suppress(FileNotFoundError):
-                    _add(archive, path, self._directory)
+                    _add(archive, path, self._directory, names)
         # All at once, not file by file: SQLite moves what is in its log to the database when the last reader goes.
         if changed := _stamps(self._directory) ^ before:
             raise Misbehaviour(f"the service writes to {min(changed)[0]} while no call is under way")
@@ -302,10 +306,12 @@ def _stamps(directory: Path) -> set[tuple[str, int, int]]:
     return stamps
 
 
-def _add(archive: tarfile.TarFile, path: Path, root: Path) -> None:
+def _add(archive: tarfile.TarFile, path: Path, root: Path, names: dict[int, str]) -> None:
+    """Add what is at `path`. `names` has the first name of each file with several, by its inode."""
     found = path.lstat()
     info = tarfile.TarInfo(path.relative_to(root).as_posix())
     info.mode = stat.S_IMODE(found.st_mode)
+    info.pax_headers = {_ATTRIBUTE + name.hex(): value.hex() for name, value in attributes(path).items()}
     if stat.S_ISDIR(found.st_mode):
         info.type = tarfile.DIRTYPE
         archive.addfile(info)
@@ -313,10 +319,32 @@ def _add(archive: tarfile.TarFile, path: Path, root: Path) -> None:
         info.type, info.mode = tarfile.SYMTYPE, 0o777
         info.linkname = _target(path, root)
         archive.addfile(info)
+    elif found.st_ino in names:
+        info.type, info.linkname = tarfile.LNKTYPE, names[found.st_ino]
+        archive.addfile(info)
     elif stat.S_ISREG(found.st_mode):
         info.size = found.st_size
         with path.open("rb") as file:
             archive.addfile(info, file)
+        if found.st_nlink > 1:
+            names[found.st_ino] = info.name
+
+
+def attributes(path: Path) -> dict[bytes, bytes]:
+    """Return a file's extended attributes in the namespace `user`. The others belong to the machine."""
+    try:
+        names = sorted(name for name in os.listxattr(path, follow_symlinks=False) if name.startswith("user."))
+    except OSError as error:
+        if error.errno != errno.ENOTSUP:
+            raise
+        return {}
+    return {os.fsencode(name.removeprefix("user.")): os.getxattr(path, name) for name in names}
+
+
+def _set_attributes(path: Path, member: tarfile.TarInfo) -> None:
+    for key, value in member.pax_headers.items():
+        if key.startswith(_ATTRIBUTE):
+            os.setxattr(path, b"user." + bytes.fromhex(key.removeprefix(_ATTRIBUTE)), bytes.fromhex(value))
 
 
 def _target(link: Path, root: Path) -> str:
@@ -331,22 +359,25 @@ def _target(link: Path, root: Path) -> str:
 
 
 def _extract(archive: tarfile.TarFile, root: Path) -> None:
-    """Make what the archive holds; links come last, so that nothing is written through one."""
+    """Make what the archive holds; symbolic links come last, so that nothing is written through one."""
     links: list[tuple[Path, str]] = []
     directories: list[tuple[Path, int]] = [(root, stat.S_IMODE(root.stat().st_mode))]
     for member in archive:
         path = root / _safe_name(member.name)
         if member.isdir():
             path.mkdir()
+            _set_attributes(path, member)
             directories.append((path, member.mode))
         elif member.issym():
             links.append((path, member.linkname))
+        elif member.islnk():
+            path.hardlink_to(root / _safe_name(member.linkname))
         elif member.isreg():
             source = archive.extractfile(member)
             assert source is not None
-            _write(path, source, member.mode)
+            _write(path, source, member)
         else:
-            raise Misbehaviour(f"the state holds {member.name!r}, which is neither file, directory nor symbolic link")
+            raise Misbehaviour(f"the state holds {member.name!r}, which is neither file, directory nor link")
     for path, target in links:
         path.symlink_to(target)
     for path, target in links:
@@ -364,11 +395,12 @@ def _safe_name(name: str) -> PurePosixPath:
     return path
 
 
-def _write(path: Path, source: IO[bytes], mode: int) -> None:
+def _write(path: Path, source: IO[bytes], member: tarfile.TarInfo) -> None:
     with path.open("xb") as file:
         shutil.copyfileobj(source, file, PIECE_BYTES)
         file.flush()
-        os.fchmod(file.fileno(), mode & 0o7777)
+        _set_attributes(path, member)
+        os.fchmod(file.fileno(), member.mode & 0o7777)
         os.fsync(file.fileno())
 
 

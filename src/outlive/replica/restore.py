@@ -26,6 +26,7 @@ from outlive.types import Slot
 log = structlog.get_logger(room="replica")
 
 T = TypeVar("T")
+CHANGED = "the service starts with another state than its snapshot holds, and no log leads around that"
 
 
 class RestoreFailed(Exception):
@@ -35,7 +36,8 @@ class RestoreFailed(Exception):
 class Restorer:
     """Brings snapshots of `store` into a service by `driver`.
 
-    `obtain` returns once a snapshot of a slot, or of a later one, has come from a peer.
+    `obtain` returns once a snapshot of a slot, or of a later one, has come from a peer. `read_back` says why a
+    restored service may not hold a snapshot's state, where that can be checked.
     """
 
     def __init__(
@@ -44,6 +46,7 @@ class Restorer:
         driver: StateDriver,
         ordering: Ordering,
         obtain: Callable[[Slot], Awaitable[None]],
+        read_back: Callable[[Snapshot], Awaitable[str]] | None = None,
     ) -> None:
         self.offline = driver.offline
         """The service must not run while it gets its state."""
@@ -51,6 +54,7 @@ class Restorer:
         self._driver = driver
         self._ordering = ordering
         self._obtain = obtain
+        self._read_back = read_back
         self.failure = ""
         """Why the last restore failed; empty if it did not."""
         self.tried: Counter[bytes] = Counter()
@@ -92,6 +96,18 @@ class Restorer:
         self.failure = ""
         seconds = round(loop.time() - started_at, 3)
         log.info("service restored", index=snapshot.index, bytes=snapshot.service_size, seconds=seconds)
+
+    async def confirm(self, snapshot: Snapshot) -> None:
+        """Raise RestoreFailed if the running service lacks some of the snapshot, and an earlier start is possible."""
+        if self._read_back is None or not (why := await self._read_back(snapshot)):
+            return
+        begin = self._ordering.base.slot
+        if begin and not any(begin <= other.slot < snapshot.slot for other in self._store.held):
+            log.warning(CHANGED, index=snapshot.index, why=why, hint="fine after a migration; else mend its restore")
+            return
+        self.failure = why
+        self._store.doubt(snapshot)
+        raise RestoreFailed(why)
 
     async def sessions(self, snapshot: Snapshot) -> SessionTable:
         """Return the session table as of the snapshot. Raises RestoreFailed."""

@@ -207,7 +207,7 @@ class StandIn:
             await self._arrival(end, applier, restorer, running)
             await asyncio.sleep(pause)
             self.failed = applier.sessions.failed()
-            return await asyncio.to_thread(self._taken, store, start)
+            return await asyncio.to_thread(take_state, self._driver, store, start)
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
@@ -229,10 +229,16 @@ class StandIn:
                 raise Misbehaviour(f"a second copy of the service {what}")
             await asyncio.sleep(limits.TICK_SECONDS)
 
-    def _taken(self, store: SnapshotStore, start: Snapshot) -> Snapshot:
-        writer = store.writer()
-        self._driver.capture(writer)
-        return writer.commit(msgspec.structs.replace(start.manifest, service=writer.end_part(), sessions=()))
+
+def take_state(driver: StateDriver, store: SnapshotStore, like: Snapshot) -> Snapshot:
+    """Return the service's present state, as a snapshot that can be compared with `like`."""
+    writer = store.writer()
+    try:
+        driver.capture(writer)
+        return writer.commit(msgspec.structs.replace(like.manifest, service=writer.end_part(), sessions=()))
+    except BaseException:
+        writer.abandon()
+        raise
 
 
 async def _nobody(slot: Slot) -> None:
@@ -248,8 +254,24 @@ async def carry_out(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequ
         return Report("failed", str(error))
 
 
+async def judge_restore(stand_in: StandIn, source: Snapshot, back: Snapshot) -> Report:
+    """Say whether a living copy that was given `source`, and then gave out `back`, holds the same state."""
+    try:
+        await asyncio.to_thread(stand_in.find_nothing)
+        lost = await _lost(stand_in, source, back)
+    except (OutliveError, OSError) as error:
+        return Report("failed", str(error))
+    return _changed_by_start(lost) if lost else Report("passed")
+
+
+def _changed_by_start(lost: dict[str, Difference]) -> Report:
+    return Report("failed", f"a start from a snapshot changes {next(iter(lost.values()))}")
+
+
 async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered]) -> Report:
-    if not stand_in.offline and (lost := await _lost(stand_in, start)):
+    if lost := await _lost(stand_in, start, await stand_in.carry_on(start)):
+        if stand_in.offline:  # it may only have compacted its files, which is no reason to refuse writes
+            return _changed_by_start(lost)
         return Report("failed", difference=_first(lost, NOT_TAKEN_BACK))
     there = await stand_in.carry_on(start, log, end.index)
     if not stand_in.between(there, end):
@@ -269,9 +291,8 @@ async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequ
     return Report("parted", difference=by_chance or _first(parted, INCOMPLETE))
 
 
-async def _lost(stand_in: StandIn, source: Snapshot) -> dict[str, Difference]:
-    """Return what of a state the service does not give out again once it was put back."""
-    back = await stand_in.carry_on(source)
+async def _lost(stand_in: StandIn, source: Snapshot, back: Snapshot) -> dict[str, Difference]:
+    """Return what of `source` is missing from `back`, which the service gave out once it was given that."""
     lost = {where: found for where, found in stand_in.between(source, back).items() if found.lasts}
     noise = await _noise(stand_in, source, back, {*lost}) if lost else {}
     return {where: found for where, found in lost.items() if where not in noise}

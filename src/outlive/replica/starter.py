@@ -148,13 +148,18 @@ class Starter:
         restorer = self._restorer
         if snapshot is None or restorer is None:
             await self._service.start_fresh()
-        elif restorer.offline:
+        else:
+            await self._start_with(snapshot, restorer)
+        self._majority.differs_no_more()
+        await self._remember(snapshot)
+
+    async def _start_with(self, snapshot: Snapshot, restorer: Restorer) -> None:
+        if restorer.offline:
             await self._service.start_fresh(lambda: restorer.restore(snapshot))
         else:
             await self._service.start_fresh(anew=True)  # an import may only add to what a `contract` service has
             await restorer.restore(snapshot)
-        self._majority.differs_no_more()
-        await self._remember(snapshot)
+        await restorer.confirm(snapshot)
 
     async def _start_over(self) -> None:
         """Have a `contract` service execute the log from its beginning. Raises RestoreFailed if it knows some of it."""

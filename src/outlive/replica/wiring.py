@@ -41,6 +41,7 @@ from outlive.replica.drill import Drill, Stage
 from outlive.replica.drivers import StateDriver
 from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.majority import Majority, MajorityOptions
+from outlive.replica.read_back import read_back
 from outlive.replica.reads import Reads
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import Restorer
@@ -83,7 +84,9 @@ class Saving(NamedTuple):
     store: SnapshotStore
     driver: StateDriver
     schedule: Schedule
-    stage: Stage | None = None
+    drills: Stage | None = None
+    read_backs: Stage | None = None
+    """Another one, for a copy may restart during a drill."""
 
 
 class Copy:
@@ -125,7 +128,7 @@ class Copy:
             mesh.subscribe(Channel.STATE, lambda sender, payload: None)  # a peer's settings may differ
             self.trimmer = Trimmer(ordering, None, lambda: applier.point, dict)
         else:
-            store, driver, schedule, stage = saving
+            store, driver, schedule, drills, read_backs = saving
             majority.rulings.on_parted = functools.partial(self._drop_snapshots, store)
             majority.on_retrial = functools.partial(self._drop_unproven, store)
             channel = MeshChannel(mesh, Channel.STATE)
@@ -133,10 +136,11 @@ class Copy:
             mesh.subscribe(Channel.STATE, transfer.on_message)
             self.checkpoints = Checkpoints(applier, store, driver, options.cluster, schedule)
             self.checkpoints.is_dying = service.is_dying
-            self._restorer = Restorer(store, driver, ordering, transfer.obtain)
+            check = None if read_backs is None else functools.partial(read_back, driver, read_backs)
+            self._restorer = Restorer(store, driver, ordering, transfer.obtain, check)
             self.trimmer = Trimmer(ordering, store, lambda: applier.point, transfer.live)
-            if stage is not None:
-                self.drill = Drill(store, transfer, ordering, options.me, lambda: self.recovery.ready, stage)
+            if drills is not None:
+                self.drill = Drill(store, transfer, ordering, options.me, lambda: self.recovery.ready, drills)
                 self.checkpoints.on_taken = self.drill.on_checkpoint
                 self.drill.on_parted = lambda parted: majority.disown(
                     parted.last, b"", f"{parted.where} of its state ({parted.cause})", equal_until=parted.equal_until

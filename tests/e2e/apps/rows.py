@@ -1,9 +1,13 @@
-"""A service that keeps notes in an SQLite database in its own directory, with a write-ahead log beside it."""
+"""A service that keeps notes in an SQLite database in its own directory, with a write-ahead log beside it.
+
+With `--requeue` each start changes the notes "running" to "queued", as a job queue does after a crash.
+"""
 
 from __future__ import annotations
 
 import os
 import sqlite3
+import sys
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
@@ -27,4 +31,7 @@ if __name__ == "__main__":
     database = sqlite3.connect(Path(os.environ["OUTLIVE_STATE_DIR"]) / "notes.db")
     database.execute("PRAGMA journal_mode = WAL")
     database.execute("CREATE TABLE IF NOT EXISTS notes (id INTEGER PRIMARY KEY, text TEXT)")
+    if "--requeue" in sys.argv:
+        with database:
+            database.execute("UPDATE notes SET text = 'queued' WHERE text = 'running'")
     HTTPServer((os.environ["HOST"], int(os.environ["PORT"])), Rows).serve_forever()

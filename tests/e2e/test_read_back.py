@@ -1,0 +1,56 @@
+"""Real copies restart from a snapshot that no drill has tried. What the service loses of it comes from the log."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+from tests.e2e.harness import Cluster, Clusters, PersistentClient
+from tests.ops.test_drill import NOTES, ROWS
+
+from outlive.replica.restore import CHANGED
+
+pytestmark = pytest.mark.slow
+
+
+def restarted(clusters: Clusters, command: list[str], *options: str, then: tuple[str, ...] = ()) -> Cluster:
+    """Write one note, stop with a last snapshot, and start again with the words of `then` added."""
+    cluster = clusters.start(command, *options)
+    with PersistentClient(cluster.urls()) as client:
+        assert client.write("/notes", b"running").status < 300
+    cluster.settled()
+    assert cluster.stop() == 0
+    return clusters.start([*command, *then], *options)
+
+
+def rows(cluster: Cluster) -> list[str]:
+    found = []
+    for file in cluster.data_dir.glob("r?/app/notes.db"):
+        with closing(sqlite3.connect(file)) as database:
+            found += [text for (text,) in database.execute("SELECT text FROM notes")]
+    return found
+
+
+def test_a_restore_that_forgets_loses_nothing(clusters: Clusters) -> None:
+    cluster = restarted(clusters, [*NOTES, "--forget"], "--snapshot", "http")
+    assert [answer.body for answer in cluster.ask_apps("/notes")] == [b'[{"text": "running"}]'] * 3
+    assert "a start from a snapshot changes /0/text" in cluster.log()
+
+
+def test_a_start_that_changes_a_row_loses_nothing(clusters: Clusters) -> None:
+    cluster = restarted(clusters, [*ROWS, "--requeue"], "--state", "directory")
+    assert rows(cluster) == ["running"] * 3
+    assert "a start from a snapshot changes notes.db, table notes, row 1" in cluster.log()
+
+
+def test_the_same_rows_in_other_bytes_are_the_same_state(clusters: Clusters) -> None:
+    cluster = restarted(clusters, ROWS, "--state", "directory")
+    assert rows(cluster) == ["running"] * 3
+    assert (cluster.log().count("service restored"), cluster.log().count("can't be restored")) == (3, 0)
+
+
+def test_a_new_version_may_migrate_and_the_log_says_what_changed(clusters: Clusters) -> None:
+    cluster = restarted(clusters, ROWS, "--state", "directory", then=("--requeue",))
+    assert rows(cluster) == ["queued"] * 3
+    assert CHANGED in cluster.log()
