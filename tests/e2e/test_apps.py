@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from tests.e2e.harness import COUNTERS, Client, Cluster, Clusters, PersistentClient, add, eventually
+from tests.e2e.harness import COUNTERS, Client, Cluster, Clusters, PersistentClient, add, eventually, kill
 
 
 @pytest.mark.parametrize("kind", COUNTERS)
@@ -53,7 +53,7 @@ def test_health_check_of_k8shmir(counter: Cluster) -> None:
     admin_url = counter.replica("r2").admin_url
     with Client(admin_url) as admin:
         assert admin.ask("GET", "/healthcheck").status == 200
-        counter.kill("r2", "app")
+        kill(counter.replica("r2").app_pid)  # without waiting: it is soon back
         eventually(lambda: admin.ask("GET", "/healthcheck").status == 412, 5, "out of sync")
         eventually(lambda: admin.ask("GET", "/healthcheck").status == 200, 15, "in sync again")
 

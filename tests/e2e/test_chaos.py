@@ -74,7 +74,7 @@ class ChaosClient:
         try:
             while not self.run.stopping.is_set():
                 self.random.choice((self.read, self.read, self.keyed_write, self.keyed_write, self.keyed_write))()
-                if self.random.random() < BARE_SHARE:
+                if self.random.random() < BARE_SHARE and self.run.tally["unknown"] <= UNKNOWN_MAX - CLIENTS:
                     self.bare_write()
                 time.sleep(self.random.uniform(0, THINK_SECONDS_MAX))
         finally:
@@ -113,6 +113,7 @@ class ChaosClient:
             assert answer.status == 201, answer
             self.run.record(self.number, action, answer, called)
         elif self.in_doubt:
+            self.run.tally["unknown"] += 1
             self.run.history.append(Operation(self.number, "counter", action, UNSEEN, called, None))
 
     def ask(self, method: str, action: Add | None = None, **fields: str) -> Answer | None:

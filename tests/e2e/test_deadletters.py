@@ -12,6 +12,8 @@ import pytest
 from tests.e2e.harness import Client, Cluster, Clusters, eventually
 
 UVICORN = (sys.executable, "-m", "uvicorn", "--port", "{port}", "orders:app")
+OPTIONS = ("--ready", "/orders", "--request-seconds", "50")
+"""Requests without a key wait through several starts of the service."""
 PROJECT = Path(__file__).parent / "apps"
 
 
@@ -42,7 +44,7 @@ def order(cluster: Cluster, what: str) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(240)
 def test_an_operator_sees_to_what_was_set_aside(clusters: Clusters) -> None:
-    cluster = clusters.start(UVICORN, "--ready", "/orders", project=PROJECT)
+    cluster = clusters.start(UVICORN, *OPTIONS, project=PROJECT)
     order(cluster, "tea")
 
     with Client(cluster.urls()[1], seconds_max=60) as client:
@@ -70,7 +72,7 @@ def test_an_operator_sees_to_what_was_set_aside(clusters: Clusters) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(240)
 def test_writes_are_refused_until_an_operator_has_seen_why(clusters: Clusters) -> None:
-    cluster = clusters.start(UVICORN, "--ready", "/orders", project=PROJECT)
+    cluster = clusters.start(UVICORN, *OPTIONS, project=PROJECT)
     order(cluster, "tea")
     with Client(cluster.urls()[0], seconds_max=60) as client:
         answer = client.ask("POST", "/tickets")
@@ -90,13 +92,14 @@ def test_writes_are_refused_until_an_operator_has_seen_why(clusters: Clusters) -
 
     dropped = deadletter(cluster, "drop", str(letter["index"]))
     assert (dropped.returncode, dropped.stderr) == (0, f"{letter['index']}: dropped\n")
+    cluster.settled()
     order(cluster, "milk")
     eventually(lambda: orders(cluster) == [["tea", "milk"]] * 3, 30, "all copies are equal")
 
 
 def test_what_may_differ_and_how_long_a_call_may_take_are_for_the_operator_to_say(clusters: Clusters) -> None:
     settings = ("--ignored-fields", "Date", "--ignored-fields", "X-Ticket", "--call-seconds", "0.5")
-    cluster = clusters.start(UVICORN, *settings, "--ready", "/orders", project=PROJECT)
+    cluster = clusters.start(UVICORN, *settings, *OPTIONS, project=PROJECT)
     with Client(cluster.urls()[0], seconds_max=60) as client:
         assert client.ask("POST", "/visits").status == 200
         answer = client.ask("POST", "/reports?months=12")

@@ -60,8 +60,8 @@ def test_what_was_answered_outlives_whoever_executes(clusters: Clusters, project
 
 def read(cluster: Cluster) -> list[str] | None:
     with suppress(NotSent, *LOST), Client(cluster.urls()[0]) as client:
-        notes: list[str] = json.loads(client.ask("GET", "/").body)
-        return notes
+        answer = client.ask("GET", "/")
+        return [*json.loads(answer.body)] if answer.status == 200 else None
     return None
 
 

@@ -11,11 +11,11 @@ from tests.e2e.harness import LOST, Answer, Client, Cluster, NotSent, add, event
 STORM = 100
 
 
-def ask(url: str, key: str, body: object) -> Answer | None:
+def ask(url: str, key: str, body: object, **fields: str) -> Answer | None:
     """Send a keyed write once; None where it has to be sent again."""
     try:
         with Client(url) as client:
-            answer = client.ask("POST", "/integer", body, Idempotency_Key=key)
+            answer = client.ask("POST", "/integer", body, Idempotency_Key=key, **fields)
     except (NotSent, *LOST):
         return None
     return None if answer.status in (409, 503, 504) else answer
@@ -27,15 +27,18 @@ def settled_answer(urls: list[str], first: int, key: str, body: object) -> Answe
     return eventually(lambda: ask(urls[next(turns) % len(urls)], key, body), 30, "the write is answered")
 
 
+def answer_at(url: str, key: str, body: object, **fields: str) -> Answer:
+    """Retry at one replica. It says 409 until it has heard that a majority agrees, which another may have sooner."""
+    return eventually(lambda: ask(url, key, body, **fields), 30, "the write is answered")
+
+
 def test_another_replica_gives_the_same_answer(counter: Cluster) -> None:
     urls = counter.urls()
     key = f'"{uuid.uuid4()}"'
-    answers = [ask(url, key, add(5)) for url in urls]
+    answers = [answer_at(url, key, add(5)) for url in urls]
     first, *replays = answers
-    assert first is not None
     assert (first.status, first.value, first.headers.get("idempotency-replayed")) == (201, 5, None)
     for replay in replays:
-        assert replay is not None
         assert (replay.status, replay.body) == (first.status, first.body)
         assert replay.headers["idempotency-replayed"] == "true"
         assert replay.headers["content-type"] == first.headers["content-type"]
@@ -45,9 +48,7 @@ def test_another_replica_gives_the_same_answer(counter: Cluster) -> None:
 def test_an_error_of_the_service_is_an_answer_too(counter: Cluster) -> None:
     urls = counter.urls()
     key = f'"{uuid.uuid4()}"'
-    first, replay = (ask(url, key, {"op": "MUL", "value": 2}) for url in urls[:2])
-    assert first is not None
-    assert replay is not None
+    first, replay = (answer_at(url, key, {"op": "MUL", "value": 2}) for url in urls[:2])
     assert (first.status, first.body) == (replay.status, replay.body) == (500, b'{"error":"op must be INC or DEC"}')
     assert replay.headers["idempotency-replayed"] == "true"
 
@@ -56,8 +57,7 @@ def test_a_key_used_for_something_else_is_refused(counter: Cluster) -> None:
     urls = counter.urls()
     key = f'"{uuid.uuid4()}"'
     ask(urls[0], key, add(5))
-    other = ask(urls[1], key, add(6))
-    assert other is not None
+    other = answer_at(urls[1], key, add(6))
     assert (other.status, other.code) == (422, "key_reused")
     assert counter.settled()
     assert counter.app_values() == [5] * 3
@@ -65,11 +65,8 @@ def test_a_key_used_for_something_else_is_refused(counter: Cluster) -> None:
 
 def test_a_key_gives_nobody_the_answer_to_somebody_else(counter: Cluster) -> None:
     urls = counter.urls()
-    answers = []
-    for url, token in zip(urls, ("alice", "mallory", "alice"), strict=True):
-        with Client(url) as client:
-            fields = {"Idempotency_Key": '"1"', "Authorization": f"Bearer {token}"}
-            answers.append(client.ask("POST", "/integer", add(5), **fields))
+    senders = zip(urls, ("alice", "mallory", "alice"), strict=True)
+    answers = [answer_at(url, '"1"', add(5), Authorization=f"Bearer {token}") for url, token in senders]
     assert [answer.value for answer in answers] == [5, 10, 5]
     assert ["idempotency-replayed" in answer.headers for answer in answers] == [False, False, True]
 

@@ -77,6 +77,8 @@ def packets(fault: Fault, links_of: LinksOf) -> Befall:
         before = lab.network.hits(fault)
         lab.network.impose(fault, links_of(lab))
         span = load.go_on(seconds)
+        while fault is Fault.LOSE and not load.written_within(span) and span.end - span.start < PROGRESS_SECONDS_MAX:
+            span = Span(span.start, load.go_on(1).end)  # a few losses in a row have TCP wait for seconds
         lab.network.heal()
         assert lab.network.hits(fault) > before, "no packet was hit"
         return span

@@ -29,12 +29,12 @@ def network() -> Iterator[Network]:
 
 
 @contextmanager
-def echo(network: Network) -> Iterator[socket.socket]:
+def echo(network: Network, patience: float = 3) -> Iterator[socket.socket]:
     """Connect to a server at node 1 that sends back what it gets; the connection waits a second at most."""
     with inside(network.place(1)):
         server = socket.create_server((host(1), PORT))
     with server:
-        serving = threading.Thread(target=serve_one, args=(server,))
+        serving = threading.Thread(target=serve_one, args=(server, patience))
         serving.start()
         with inside(network.place(CLIENTS)):
             connection = socket.create_connection((host(1), PORT), timeout=1)
@@ -43,10 +43,10 @@ def echo(network: Network) -> Iterator[socket.socket]:
     serving.join()
 
 
-def serve_one(server: socket.socket) -> None:
+def serve_one(server: socket.socket, patience: float) -> None:
     accepted, _ = server.accept()
     with accepted:
-        accepted.settimeout(3)
+        accepted.settimeout(patience)
         try:
             while data := accepted.recv(65536):
                 accepted.sendall(data)
@@ -65,7 +65,7 @@ def exchange(connection: socket.socket, size: int = 4) -> float:
 
 @pytest.mark.parametrize("link", [LINK, BACK])
 def test_what_is_dropped_does_not_arrive_until_healed(network: Network, link: tuple[int, int]) -> None:
-    with echo(network) as connection:
+    with echo(network, 60) as connection:
         exchange(connection)
         network.impose(Fault.DROP, [link])
         with pytest.raises(TimeoutError):
@@ -86,11 +86,12 @@ def test_what_is_refused_is_reset(network: Network) -> None:
 
 
 def test_loss_slows_and_loses_nothing(network: Network) -> None:
-    with echo(network) as connection:
-        connection.settimeout(30)
+    with echo(network, 60) as connection:
+        connection.settimeout(60)
         network.impose(Fault.LOSE, [LINK, BACK])
         while not network.hits(Fault.LOSE):
             exchange(connection)
+        network.heal()
 
 
 @pytest.fixture

@@ -34,6 +34,7 @@ def test_kills_at_random_lose_nothing(consensus: Consensus, tmp_path: Path) -> N
 def storm_and_judge(lab: Lab) -> None:
     with Load(lab.urls(), CLIENTS, SEED) as load:
         kills = storm(lab, load, KILLS, random.Random(SEED))
+        lab.ready()
         load.wait_progress(PROGRESS_SECONDS_MAX)
     judge(lab, load)
     judge_disks(lab)

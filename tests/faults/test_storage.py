@@ -188,6 +188,7 @@ def test_disks_that_fill_up_stop_writes_early_and_only_until_there_is_room(lab: 
     with ExitStack() as disks, load_of(lab) as load:
         fillers = [disks.enter_context(small_disk(lab.data(number))) for number in lab.numbers]
         lab.start()
+        lab.ready()
         load.wait_progress(PROGRESS_SECONDS_MAX)
         for filler in fillers:
             fill(filler, LITTLE_ROOM_BYTES)
@@ -244,6 +245,7 @@ def test_a_run_starts_on_a_full_disk_and_answers_reads(crowded: Clusters) -> Non
     first = crowded.start("counter-python")
     with PersistentClient(first.urls()) as client:
         client.write("/integer", add(7))
+    first.settled()
     filler = first.data_dir / "filler"
     fill(filler, 0)
     first.kill_everything()

@@ -191,6 +191,7 @@ async def test_a_large_update_is_whole_though_its_pieces_get_lost_or_come_twice(
     (trio.own / "large").write_bytes(os.urandom(4 * limits.PIECE_BYTES))
     await trio.start()
     assert await trio.ask("GET") == []
+    await until(lambda: all(life.copy.mirror.reign.last != NOTHING for life in trio.lives.values()))
     for life in trio.lives.values():
         assert (life.copy.mirror.image.files / "large").read_bytes() == (trio.own / "large").read_bytes()
 

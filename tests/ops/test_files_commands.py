@@ -93,10 +93,12 @@ def test_a_command_ends_with_its_caller(cluster: Cluster) -> None:
 
 def test_a_replica_that_ends_leaves_nothing_behind(cluster: Cluster) -> None:
     """Not even what the kernel told nobody: the writer is no process of the service, and maps the file."""
+    cluster.wait_ready()
     assert write(cluster, "before")
     assert outlive(cluster, "exec", "--", "sh", "-c", "printf soon >data/mapped").returncode == 0
     lost = cluster.replica(executing(cluster))
     files = [cluster.data_dir / name / "data" / "files" / "image" / "mapped" for name in ("r1", "r2", "r3")]
+    eventually(lambda: all(file.exists() and file.read_bytes() == b"soon" for file in files), 30, "all have it")
     program = words(cluster, "exec", "--", "sh", "-c", "echo; sleep 100")
     with (
         (cluster.data_dir / lost.name / "work" / "mapped").open("r+b") as mapped,
@@ -116,6 +118,7 @@ def test_a_replica_that_ends_leaves_nothing_behind(cluster: Cluster) -> None:
 
 
 def test_files_come_out_and_go_in(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.wait_ready()
     assert write(cluster, "old")
     out = tmp_path / "out"
     assert outlive(cluster, "files", "export", str(out)).returncode == 0

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import socket
 from pathlib import Path
 
 import pytest
+from tests.free_ports import free_port
 
 from outlive.config import RunConfig
 from outlive.errors import NetworkRefused
@@ -71,11 +73,11 @@ def test_picked_ports_are_distinct_and_out_of_the_way_of_outgoing_connections() 
 
 
 def test_no_port_is_picked_twice_even_before_anybody_listens(monkeypatch: pytest.MonkeyPatch) -> None:
-    base = free_span(2)
-    monkeypatch.setattr(ports, "_PICK_FROM", base)
-    monkeypatch.setattr(ports, "_ephemeral_start", lambda: base + 2)
+    two = [free_port(), free_port()]
+    drawn = itertools.cycle(two)
+    monkeypatch.setattr("random.randrange", lambda *span: next(drawn))
     picked = ports._free_ports(1, set()) + ports._free_ports(1, set())
-    assert sorted(picked) == [base, base + 1]
+    assert picked == two
     with pytest.raises(NetworkRefused, match="too few free ports"):
         ports._free_ports(1, set())
 

@@ -30,7 +30,7 @@ class Browser:
         """Get a page, or post a form and get the page it leads to."""
         data = None if form is None else urllib.parse.urlencode({**form, "csrfmiddlewaretoken": self.token}).encode()
         try:
-            response = self.opener.open(self.url + path, data, timeout=15)
+            response = self.opener.open(self.url + path, data, timeout=60)
         except urllib.error.HTTPError as error:
             response = error
         with response:

@@ -26,6 +26,15 @@ def served(reader: Client, path: str) -> Answer | None:
     return answer if answer.status == 200 else None
 
 
+def ticket(lottery: Cluster, client: PersistentClient) -> float:
+    """Buy one early in a period of 5 s, so that all copies say the same; return until when it is valid."""
+    eventually(lambda: time.time() % 5 < 2, 15, "a period has just begun")
+    answer = client.write("/tickets?number=7", None)
+    assert answer.status == 201
+    lottery.settled()
+    return float(json.loads(answer.body)["valid_until"])
+
+
 def test_chance_in_an_answer_is_refused_and_named(services: Services) -> None:
     lottery = services.uvicorn("lottery")
     with PersistentClient(lottery.urls()) as client:
@@ -45,9 +54,7 @@ def test_a_clock_in_an_answer_takes_no_copy_away_for_ever(services: Services) ->
     """Copies that answer in the same moment agree. Rebuilt, they answer something else, and hold the same."""
     lottery = services.uvicorn("lottery")
     with PersistentClient(lottery.urls()) as client:
-        answer = client.write("/tickets?number=7", None)
-    assert answer.status == 201
-    valid_until = json.loads(answer.body)["valid_until"]
+        valid_until = ticket(lottery, client)
     eventually(lambda: time.time() > valid_until, 10, "the next answer would be another one")
     rebuild(lottery)
     for url in lottery.urls():
@@ -59,9 +66,9 @@ def test_no_copy_serves_without_what_was_written_under_a_session_that_has_expire
     """The first answer that differs is harmless, the next one is a refusal of what had succeeded."""
     lottery = services.uvicorn("lottery")
     with PersistentClient(lottery.urls()) as client:
-        valid_until = json.loads(client.write("/tickets?number=7", None).body)["valid_until"]
+        valid_until = ticket(lottery, client)
         eventually(lambda: time.time() > valid_until, 10, "a new period of time begins")
-        valid_until = json.loads(client.write("/tickets?number=7", None).body)["valid_until"]
+        valid_until = ticket(lottery, client)
         assert client.write(f"/admissions?number=8&valid_until={valid_until}", None).status == 201
     eventually(lambda: time.time() > valid_until, 10, "the session has expired")
     for replica in lottery.status().replicas:
@@ -101,7 +108,7 @@ def test_copies_that_had_parted_are_equal_again_once_the_service_is_mended(servi
     (letter,) = letters(lottery)
     assert deadletter(lottery, "drop", str(letter["index"])).returncode == 0
     with PersistentClient(lottery.urls()) as client:
-        assert add(client, 7).status == 201
+        eventually(lambda: add(client, 7).status == 201, 60, "this replica has heard of the drop, too")
     lottery.settled()  # the answer came from a majority, and the third copy may still replay
     first, *others = states(lottery, "/numbers")
     assert others == [first] * 2
