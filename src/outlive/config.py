@@ -121,6 +121,8 @@ class SnapshotConfig(Struct, frozen=True, forbid_unknown_fields=True):
     """or so many bytes of them."""
     drill: Annotated[bool, Meta(description="true or false")] = True
     """Start a second copy of the service from a snapshot now and then, before the log is trimmed behind it."""
+    ignore: Annotated[list[str], Meta(description='a list of places in the state, as in ["/exported_at"]')] = []
+    """Places that may change in a restore, or differ between copies. `*` stands for anything."""
 
 
 class TlsConfig(Struct, frozen=True, forbid_unknown_fields=True):
@@ -202,6 +204,8 @@ class SidecarConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     storage: Storage = "sync"
     state: State = "volatile"
     app: AppConfig
+    version: str = ""
+    """Of the service. Only another version may start with another state than its snapshot holds."""
     files: FilesConfig | None = None
     """Replicate the service by its files, not by requests."""
     snapshot: SnapshotConfig = SnapshotConfig()

@@ -478,20 +478,17 @@ DRILL_SILENCE_SECONDS_MAX = 300.0
 """A stand-in that gets no further for so long is given up: it has to start and to take its whole state meanwhile, on a
 busy machine with what others leave of the processor."""
 
-READ_BACK_SECONDS_MAX = 60.0
-"""A restored copy waits so long to hear whether it holds the snapshot's state. Then an older start is the safer way."""
+SAMPLES_MAX = 8
+"""Reads that a snapshot holds, with their answers' digests. Each is asked twice while writes to the copy wait."""
 
-DRILL_RESTORES = 6
-"""So many times a state is put back and taken again before a difference counts: two items in a chance order are in the
-same one half of the time."""
+SAMPLE_SECONDS_MAX = 1.0
+"""A read that takes longer is no sample, and after so long no further one is asked."""
 
-DRILL_PAUSE_SECONDS = 2.0
-"""Between restore and capture, the first of these times: what tells the time, or how long the service runs, has to be
-another one then, and archives tell it in steps of two seconds."""
+SAMPLE_HEAD_BYTES_MAX = 4096
+"""A longer read is no sample: all go to the peers in one message."""
 
-DRILL_DIFFERENCES_MAX = 100_000
-"""Places in which two states differ that are looked at, to tell those that always do from others: a time in each item
-of a long list must not hide what comes after it."""
+SAMPLE_BODY_BYTES_MAX = 1024 * 1024
+"""So much of an answer is compared. To parse more would hold up the event loop."""
 
 DRILL_JSON_BYTES_MAX = 256 * 1024 * 1024
 """A larger document is compared as bytes: its values would take ten times the memory."""

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import json
 import sys
+import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.e2e.harness import Answer, Client, Cluster, Clusters, PersistentClient, eventually
-from tests.e2e.test_deadletters import deadletter, letters
+
+from outlive import limits
 
 pytestmark = pytest.mark.slow
 
@@ -118,10 +120,9 @@ def test_a_service_that_refuses_its_snapshot_keeps_its_log_and_starts_from_it(cl
 def test_copies_of_a_service_that_forgets_begin_with_the_log(clusters: Clusters) -> None:
     """It takes each snapshot without a complaint, and no answer shows that something is gone."""
     noted = Noted(clusters, "--forget")
-    refusal = noted.until_refused()
-    assert b"/text of its state (the service does not take it back)" in refusal.body
-    found = statuses(noted.cluster)
+    found = noted.until(lambda found: bool(drilled(found, "failed")), "a drill has failed")
     (one, *_) = drilled(found, "failed")
+    assert "changes /0/text" in one["snapshots"]["drill"]["why"]
     assert one["log_kept"]
     assert {one["log_begins"] for one in found} == {0}
     noted.cluster.kill("r1", "app")
@@ -129,8 +130,6 @@ def test_copies_of_a_service_that_forgets_begin_with_the_log(clusters: Clusters)
     noted.cluster.stop()
     noted.cluster = clusters.start(NOTES, *SNAPSHOTS, "--keep-log")
     assert noted.are_all_there()
-    (letter,) = letters(noted.cluster)
-    assert deadletter(noted.cluster, "drop", str(letter["index"])).returncode == 0
     noted.until(lambda found: all(one["log_begins"] for one in found), "all have trimmed")
 
 
@@ -142,3 +141,19 @@ def test_chance_that_no_answer_shows_is_found_in_the_state_and_no_write_follows(
     assert one["snapshots"]["drill"]["why"].endswith("/id; the likely cause: random ids")
     assert one["log_kept"]
     assert {one["log_begins"] for one in found} == {0}
+
+
+def test_what_only_a_read_shows_keeps_the_log_and_outlives_a_restart(clusters: Clusters) -> None:
+    """The snapshot leaves it out, so exports are equal. One replica has seen the read, and all have to know it."""
+    noted = Noted(clusters)
+    with Client(noted.cluster.urls()[0]) as client:
+        assert client.ask("GET", "/last").status == 200
+        until = time.monotonic() + 3 * limits.SNAPSHOT_TELL_SECONDS
+        eventually(lambda: time.monotonic() > until, 10, "the others were told")
+    found = noted.until(lambda found: bool(drilled(found, "failed")), "a drill has failed")
+    assert "changes GET /last, its answer" in drilled(found, "failed")[0]["snapshots"]["drill"]["why"]
+    noted.cluster.kill_everything()
+    noted.cluster = clusters.start(NOTES, *SNAPSHOTS)
+    assert noted.are_all_there()
+    assert all(one["log_kept"] for one in statuses(noted.cluster)), "each has refused its snapshots"
+    assert [json.loads(answer.body) for answer in noted.cluster.ask_apps("/last")] == [{"text": TEXT.decode()}] * 3

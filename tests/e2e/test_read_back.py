@@ -6,22 +6,25 @@ import sqlite3
 from contextlib import closing
 
 import pytest
-from tests.e2e.harness import Cluster, Clusters, PersistentClient
+from tests.e2e.harness import Cluster, Clusters, PersistentClient, eventually
 from tests.ops.test_drill import NOTES, ROWS
 
-from outlive.replica.restore import CHANGED
+from outlive.replica.restore import UNCONFIRMED
 
 pytestmark = pytest.mark.slow
 
 
 def restarted(clusters: Clusters, command: list[str], *options: str, then: tuple[str, ...] = ()) -> Cluster:
     """Write one note, stop with a last snapshot, and start again with the words of `then` added."""
-    cluster = clusters.start(command, *options)
+    write_and_stop(clusters.start(command, *options))
+    return clusters.start([*command, *then], *options)
+
+
+def write_and_stop(cluster: Cluster) -> None:
     with PersistentClient(cluster.urls()) as client:
         assert client.write("/notes", b"running").status < 300
     cluster.settled()
     assert cluster.stop() == 0
-    return clusters.start([*command, *then], *options)
 
 
 def rows(cluster: Cluster) -> list[str]:
@@ -53,4 +56,19 @@ def test_the_same_rows_in_other_bytes_are_the_same_state(clusters: Clusters) -> 
 def test_a_new_version_may_migrate_and_the_log_says_what_changed(clusters: Clusters) -> None:
     cluster = restarted(clusters, ROWS, "--state", "directory", then=("--requeue",))
     assert rows(cluster) == ["queued"] * 3
-    assert CHANGED in cluster.log()
+    assert UNCONFIRMED in cluster.log()
+
+
+def test_a_copy_without_an_earlier_start_stays_away_until_the_place_is_ignored(clusters: Clusters) -> None:
+    command, options = [*ROWS, "--requeue"], ("--state", "directory")
+    cluster = restarted(clusters, ROWS, *options, then=("--requeue",))
+    write_and_stop(cluster)
+    for snapshots in cluster.data_dir.glob("r?/data/snapshots"):
+        min(snapshots.iterdir()).unlink()
+    stuck = Cluster(command, cluster.directory, *options)
+    clusters.started.append(stuck)
+    eventually(lambda: stuck.log().count("can't be restored") > 3, 60, "a copy has tried twice")
+    assert stuck.find_admin()
+    assert "ready" not in {replica.state for replica in stuck.status().replicas}
+    stuck.kill_everything()
+    assert rows(clusters.start(command, *options, "--snapshot-ignore", "notes.db, table notes")) == ["queued"] * 6

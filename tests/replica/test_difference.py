@@ -100,11 +100,24 @@ def test_bytes_are_told_by_the_chunk(pair: Pair, monkeypatch: pytest.MonkeyPatch
     assert str(found) == "the state, in the 100 bytes from 400 on"
 
 
-def test_lines_in_another_order_are_told_from_others(pair: Pair) -> None:
-    (found,) = pair.of(b'{"a": 1, "b": 2}\n{"a": 3}\n', b'{"a": 3}\n{"b": 2, "a": 1}\n')
-    assert (found.at, found.lasts) == (ORDER, False)
-    (found,) = pair.of(b'{"a": 1, "b": 2}\n{"a": 3}\n', b'{"a": 3}\n{"b": 2, "a": 0}\n')
-    assert found.lasts
+@pytest.mark.parametrize(
+    ("where", "at", "pattern"),
+    [
+        ("/users/3/seen", "", "/users/*/seen"),
+        ("/users/3/tags", ORDER, f"/users/*/tags, {ORDER}"),
+        ("/stock/3", "", "/stock/3"),
+        ("app[1].pid", "in the 100 bytes from 0 on", "app[[]1].pid"),
+        ("app.db, table notes", "row 2, column seen", "app.db, table notes, row *, column seen"),
+    ],
+)
+def test_the_pattern_that_is_offered_ignores_the_place(where: str, at: str, pattern: str) -> None:
+    found = Difference(where, at, CHANCE)
+    assert (found.pattern, found.is_within(pattern)) == (pattern, True)
+
+
+def test_a_place_includes_what_is_in_it_and_not_its_neighbours() -> None:
+    found = Difference("/users/3", "", CHANCE)
+    assert (found.is_within("/users"), found.is_within("/user")) == (True, False)
 
 
 def test_a_document_too_large_to_be_held_is_compared_as_bytes(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -169,13 +182,16 @@ def test_a_database_is_its_rows_whatever_its_files_look_like(pair: Pair) -> None
 def test_the_table_and_row_that_differ_are_named(pair: Pair) -> None:
     filled(pair.places[0], ["a", str(uuid.uuid4()), "c"], journal="WAL")
     filled(pair.places[1], ["a", str(uuid.uuid4()), "d"], journal="WAL")
-    assert pair.of_directories() == [Difference("app.db, table notes", "row 2", IDS)]
+    assert pair.of_directories() == [
+        Difference("app.db, table notes", "row 2, column name", IDS),
+        Difference("app.db, table notes", "row 3, column name", CHANCE),
+    ]
 
 
 def test_a_row_or_a_table_more_is_a_difference(pair: Pair) -> None:
     filled(pair.places[0], ["a"])
     filled(pair.places[1], ["a", "b"])
-    assert [str(found) for found in pair.of_directories()] == ["app.db, table notes, row 2"]
+    assert [str(found) for found in pair.of_directories()] == ["app.db, table notes, the number of its rows"]
     with closing(sqlite3.connect(pair.places[0] / "app.db")) as database:
         database.execute("CREATE TABLE more (x)")
     assert [str(found) for found in pair.of_directories()] == ["app.db, tables"]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Literal
 
 import pytest
 from structlog.testing import capture_logs
@@ -174,11 +173,8 @@ async def test_a_drill_that_ends_badly_is_told_once_and_keeps_the_log(alone: Clu
     await until(lambda: alone.begins()[0] > 0)
 
 
-@pytest.mark.parametrize("result", ["parted", "failed"])
-async def test_who_decides_about_writes_is_told_where_states_differ(
-    alone: Cluster, result: Literal["parted", "failed"]
-) -> None:
-    alone.members[0].report = Report(result, difference=PARTED.difference)
+async def test_who_decides_about_writes_is_told_where_states_differ(alone: Cluster) -> None:
+    alone.members[0].report = PARTED
     await alone.goes_on(2 * DISTANCE)
     await until(lambda: alone.members[0].parted)
     assert alone.members[0].parted == [Parted(31, 60, "/notes/3, row 1", IDS, equal_until=0)]

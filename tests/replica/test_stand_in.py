@@ -22,7 +22,7 @@ from outlive.replica.drivers import HttpDriver, StateDriver
 from outlive.replica.notes import SetAside, note_command
 from outlive.replica.service import Prepare
 from outlive.replica.sessions import SessionTable
-from outlive.replica.stand_in import INCOMPLETE, NOT_TAKEN_BACK, Report, StandIn, carry_out
+from outlive.replica.stand_in import INCOMPLETE, Report, StandIn, carry_out
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Outcome
 
@@ -34,7 +34,6 @@ START, END = 3, 70
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("SWEEP_SECONDS", "TICK_SECONDS", "BACKOFF_SECONDS_MIN"):
         monkeypatch.setattr(limits, name, 0.005)
-    monkeypatch.setattr(limits, "DRILL_PAUSE_SECONDS", 0)
 
 
 class Notes(TinyService):
@@ -47,11 +46,9 @@ class Notes(TinyService):
         self.note: Callable[[bytes], Any] = lambda body: int(body)
         self.given: Callable[[], Any] = lambda: {"notes": self.notes}
         self.status = 200
-        self.started_at = 0.0
 
     async def start(self) -> None:
         self.notes = []
-        self.started_at = time.monotonic()
         await super().start()
 
     async def serve(self, request: Request, writer: asyncio.StreamWriter) -> None:
@@ -87,8 +84,10 @@ class Drilled:
         sessions = self.sessions if slot == END else []
         return made(self.store, slot, json.dumps({"notes": notes} | self.more(notes)).encode(), sessions)
 
-    async def report(self, end: list[Any]) -> Report:
-        stand_in = StandIn(self.work, self.process, self.driver, self.service.address, HttpLimits(), "volatile")
+    async def report(self, end: list[Any], *ignored: str) -> Report:
+        work = self.work / str(len(self.process.lives))
+        self.store = SnapshotStore(work / "given", CLUSTER)
+        stand_in = StandIn(work, self.process, self.driver, self.service.address, HttpLimits(), "volatile", 1, ignored)
         start = self.snapshot(START, [1, 2, 3])
         return await carry_out(stand_in, start, self.snapshot(END, end), self.log())
 
@@ -166,7 +165,7 @@ async def test_what_is_given_out_and_not_taken_back_fails(drilled: Drilled, what
         what: told[what]([int(body) for body in drilled.service.bodies()]),
     }
     found = await drilled.report(ALL)
-    assert found == Report("failed", difference=Difference(f"/{what}", "", NOT_TAKEN_BACK))
+    assert (found.result, str(found.difference)) == ("failed", f"/{what}")
 
 
 async def test_a_service_that_takes_nothing_back_fails(drilled: Drilled) -> None:
@@ -177,30 +176,19 @@ async def test_a_service_that_takes_nothing_back_fails(drilled: Drilled) -> None
 
     drilled.service.answer = forget
     found = await drilled.report(ALL)
-    assert found == Report("failed", difference=Difference("/notes", "", NOT_TAKEN_BACK))
+    assert (found.result, str(found.difference)) == ("failed", "/notes")
 
 
-@pytest.mark.parametrize("form", ["", "%Y-%m-%dT%H:%M", "%d.%m.%Y", "%b %d, %Y"], ids=["s", "minute", "day", "words"])
-async def test_the_time_at_which_a_state_is_given_out_need_not_come_back(drilled: Drilled, form: str) -> None:
-    """However coarse it is: whenever the state is put back, it may be given out on the same day."""
-
-    def told(seconds: float) -> int | str:
-        return time.strftime(form, time.localtime(seconds)) if form else int(seconds) // 3600 * 3600
-
-    drilled.more = lambda notes: {"given": told(time.time() - 86_400)}
-    drilled.service.given = lambda: {"notes": drilled.service.notes, "given": told(time.time())}
-    assert (await drilled.report(ALL)).result == "passed"
-
-
-async def test_how_long_a_service_runs_need_not_come_back(drilled: Drilled, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A copy that has only just been started says 0 each time."""
-    monkeypatch.setattr(limits, "DRILL_PAUSE_SECONDS", 0.6)
-    drilled.more = lambda notes: {"uptime": 1000}
-    drilled.service.given = lambda: {
-        "notes": drilled.service.notes,
-        "uptime": int((time.monotonic() - drilled.service.started_at) / 0.5),
-    }
-    assert (await drilled.report(ALL)).result == "passed"
+@pytest.mark.parametrize("drawn", [time.time, random.random])
+async def test_what_is_new_after_each_restore_fails_until_it_is_ignored(
+    drilled: Drilled, drawn: Callable[[], float]
+) -> None:
+    """It may be the time of the export, or a deadline or a secret that is lost."""
+    drilled.more = lambda notes: {"given": drawn()}
+    drilled.service.given = lambda: {"notes": drilled.service.notes, "given": drawn()}
+    found = await drilled.report(ALL)
+    assert (found.result, found.why.endswith("add --snapshot-ignore /given)")) == ("failed", True)
+    assert await drilled.report(ALL, "/given") == Report("passed")
 
 
 async def test_a_time_that_is_forgotten_fails(drilled: Drilled) -> None:
@@ -222,36 +210,19 @@ async def test_what_the_snapshot_leaves_out_is_told_from_chance(drilled: Drilled
     assert found == Report("parted", difference=Difference("/notes/3", "", INCOMPLETE))
 
 
-async def test_a_state_that_is_only_written_down_otherwise_passes(drilled: Drilled) -> None:
-    """The living copy gives it out as it grew; once it was put back, it is in order."""
+async def test_another_order_fails_until_it_is_ignored_and_stops_no_writes(drilled: Drilled) -> None:
+    """The living copy gives it out as it grew; once it was put back, it is sorted."""
     drilled.service.given = lambda: {"notes": sorted(drilled.service.notes)}
-    assert await drilled.report([*reversed(ALL)]) == Report("passed")
+    order = "/notes, the order of its items"
+    assert (await drilled.report([*reversed(ALL)])).result == "failed"
+    assert await drilled.report([*reversed(ALL)], order) == Report("passed")
+    assert (await drilled.report([*reversed(ALL[1:])], order)).result == "parted"
 
 
-async def test_what_differs_each_time_is_not_compared_and_that_is_said(drilled: Drilled) -> None:
-    drilled.service.given = lambda: {"notes": drilled.service.notes, "given": random.random()}
-    found = await drilled.report(ALL)
-    assert found == Report("passed", "not compared, since it is given out differently each time: /given")
-
-
-async def test_items_in_a_chance_order_are_not_compared(drilled: Drilled) -> None:
-    """A set, as each process gives it out anew. Three times the living copy's happens to be in the same order."""
-    lives = drilled.process.lives
-    drilled.more = lambda notes: {"set": ["a", "b"]}
-    drilled.service.given = lambda: {
-        "notes": drilled.service.notes,
-        "set": [*("ab" if len(lives) in {4, 5, 6} else "ba")],
-    }
-    found = await drilled.report(ALL)
-    assert found == Report(
-        "passed", "not compared, since it is given out differently each time: /set, the order of its items"
-    )
-
-
-async def test_chance_is_found_beside_what_differs_each_time(drilled: Drilled) -> None:
+async def test_chance_is_found_beside_what_is_ignored(drilled: Drilled) -> None:
     drilled.service.given = lambda: {"notes": drilled.service.notes, "given": random.random()}
     drilled.service.note = lambda body: random.random()
-    found = await drilled.report(ALL)
+    found = await drilled.report(ALL, "/given")
     assert found.difference == Difference("/notes/3", "", CHANCE)
 
 

@@ -67,6 +67,10 @@ Snapshot = Annotated[
 Checkpoint = Annotated[
     int | None, setting("snapshot.entries", "Take a snapshot every N requests.", "Storage", "--snapshot-entries")
 ]
+SnapshotIgnore = Annotated[
+    list[str] | None,
+    setting("snapshot.ignore", "Place in the state not to compare; repeatable.", "Storage", "--snapshot-ignore"),
+]
 Answers = Annotated[
     Literal["majority", "first"] | None,
     setting("answers", "Send an answer once a majority of the copies gave it, or the first.", "Cluster", "--answers"),
@@ -162,6 +166,7 @@ def run(
     ] = None,
     snapshot: Snapshot = None,
     checkpoint: Checkpoint = None,
+    snapshot_ignore: SnapshotIgnore = None,
     ready: Annotated[
         str | None, setting("ready", "Path that answers 2xx once the service is ready.", "Cluster")
     ] = None,
@@ -180,6 +185,7 @@ def run(
     """Run a service as a cluster of replicas on this machine, until Ctrl-C."""
     from outlive.ops.supervisor import Supervisor
 
+    snapshots = {"driver": snapshot, "entries": checkpoint, "ignore": snapshot_ignore or None}
     flags = {
         "replicas": replicas,
         "port": port,
@@ -191,7 +197,7 @@ def run(
         "state": state,
         "files": files,
         "protocol": protocol,
-        "snapshot": {key: value for key, value in (("driver", snapshot), ("entries", checkpoint)) if value is not None},
+        "snapshot": {key: value for key, value in snapshots.items() if value is not None},
         "ready": ready,
         "pipeline": pipeline,
         "copy": copy,

@@ -34,6 +34,8 @@ from outlive.replica.drivers import CommandDriver, DirectoryDriver, HttpDriver, 
 from outlive.replica.majority import DIRECTORY_NAME, MajorityOptions
 from outlive.replica.place import Place
 from outlive.replica.processes import Processes, processes_of
+from outlive.replica.read_back import ReadBack
+from outlive.replica.samples import Samples
 from outlive.replica.service import ChildService, NeighbourService, Service
 from outlive.replica.wiring import Copy, CopyOptions, Saving
 from outlive.storage import Identity, LogStore
@@ -274,7 +276,10 @@ def saving(config: SidecarConfig) -> Saving | None:
         return None
     schedule = Schedule(ReplicaId(config.replica), config.snapshot.entries, config.snapshot.bytes)
     store = SnapshotStore(Path(config.data_dir) / "snapshots", config.cluster)
-    return Saving(store, state, schedule, drill.stage(config, "drill"), drill.stage(config, "read-back"))
+    stage = drill.stage(config, "read-back")  # one of its own, for a copy may restart during a drill
+    samples = Samples(config.app.address, config.snapshot.ignore)
+    read_back = None if stage is None else ReadBack(state, samples, stage, config.version)
+    return Saving(store, state, schedule, drill.stage(config, "drill"), read_back)
 
 
 def _front_url(address: str) -> str:

@@ -1,7 +1,7 @@
 """The process of a restore drill.
 
 Run as `python -m outlive.ops.stand_in HOME`. It finds there the settings of a stand-in, and in `work/` two snapshots
-and the log from the first on; it leaves a report. For a read-back it finds one snapshot, and what the service gave back.
+and the log from the first on; it leaves a report. For a read-back it only compares a snapshot with what was given back.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from outlive.ops.drill import REPORT, SETTINGS
 from outlive.ops.procs import show_home
 from outlive.replica.drill import WORK, copied_log
 from outlive.replica.read_back import GIVEN_BACK
-from outlive.replica.stand_in import Report, StandIn, carry_out, judge_restore
+from outlive.replica.stand_in import Report, StandIn, carry_out, not_taken_back
 from outlive.storage.snapshots import SnapshotStore
 
 PATIENCE = ("SERVICE_CALL_SECONDS_MAX", "CAPTURE_SECONDS_MAX", "STATE_SILENCE_SECONDS_MAX")
@@ -47,11 +47,12 @@ async def _carried_out(config: SidecarConfig, work: Path) -> Report:
     driver = compose.driver(config)
     assert driver is not None
     service = compose.service(config, presumed_fresh=False)
-    address, depth = config.app.address, config.app.pipeline
-    stand_in = StandIn(work, service, driver, address, compose.http_limits(config), config.state, depth)
+    address, depth, ignored = config.app.address, config.app.pipeline, config.snapshot.ignore
+    stand_in = StandIn(work, service, driver, address, compose.http_limits(config), config.state, depth, ignored)
     given = SnapshotStore(work, config.cluster).held
     if back := SnapshotStore(work / GIVEN_BACK, config.cluster).held:
-        return await judge_restore(stand_in, given[0], back[0])
+        lost = stand_in.between(given[0], back[0])
+        return not_taken_back(lost) if lost else Report("passed")
     end, start = given
     return await carry_out(stand_in, start, end, copied_log(work))
 

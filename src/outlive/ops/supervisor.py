@@ -333,6 +333,7 @@ def sidecar_config(
         peers=peers,
         founders=[founder for founder in directory.founders(cluster, number) if str(founder) in peers],
         epoch=cluster.epoch,
+        version=next((version.digest for version in cluster.versions), ""),
         client=f"{HOST}:{each.client}",
         shared=f"{HOST}:{front}",
         admin=f"{HOST}:{each.admin}",

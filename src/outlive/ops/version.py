@@ -9,6 +9,7 @@ for all of the log, it is dropped, since a newcomer, or a copy whose snapshot fa
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import shlex
 import shutil
 from collections.abc import Iterator, Sequence
@@ -38,6 +39,11 @@ class Version(msgspec.Struct, frozen=True):
     command: list[str]
     files: dict[str, str]
     """Digests by name."""
+
+    @property
+    def digest(self) -> str:
+        """Stands for all of it."""
+        return hashlib.sha256(msgspec.json.encode(self, order="deterministic")).hexdigest()
 
     def change_to(self, other: Version) -> str:
         """Say what is different in `other`."""

@@ -46,6 +46,11 @@ def delivery_bytes(call_head: bytes, injected: bytes, body: bytes) -> bytes:
     return b"%b%b\r\n%b" % (call_head, injected, body)
 
 
+def read_bytes(call_head: bytes, index: int, body: bytes) -> bytes:
+    """Return the bytes of a read, for a service that has executed the log up to `index`."""
+    return delivery_bytes(call_head, b"Outlive-Index: %d\r\nlog-index: %d\r\n" % (index, index), body)
+
+
 def _forwarded_for(request: Request) -> bytes:
     """Return the line that names the client last, behind whoever was named before; none where there is nobody to name.
 

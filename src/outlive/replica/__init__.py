@@ -1,11 +1,12 @@
 """One copy of the service, kept identical to the others.
 
-`replica` takes calls from the front door and answers them, unless `admission` finds that they would wait too long;
+`desk` takes calls from the front door and answers them, unless `admission` finds that they would wait too long;
 `apply` executes the ordered ones, in order, once; `sessions` remembers what was executed, `tombstones` the keys of long
 ago; `reads` holds calls that stay off the log until their read barrier; `upstream` speaks HTTP to the service;
-`tunnels` ask it for WebSockets, which `relay` then carries; `service` is its process, `place` where that runs, `family`
-who of it listens, `processes` ends all that it has started, `heartbeat` tells whether it lives; `recovery` brings a
-dead or lagging copy back; `quorum_watch` knows whether a majority answers.
+`tunnels` ask it for WebSockets, which `relay` then carries; `service` is its process, `place` where that runs,
+`listeners` who of it listens, `processes` ends all that it has started, `heartbeat` tells whether it lives; `recovery`
+brings a dead or lagging copy back by its `starter`, and an `inquest` finds the command that it keeps dying after;
+`quorum_watch` knows whether a majority answers.
 
 `majority` holds this copy to what the others answer: `agreement` compares digests of `answers`, which `peers` tell and
 a `kept_ledger` remembers; `notes` reads ahead what the replicas tell each other in the log, `rulings` set aside what
@@ -15,5 +16,5 @@ they are equal again.
 `checkpoints` takes snapshots of the service through one of the `drivers`, `restore` begins with them; `transfer` gets
 them from peers, chunk by chunk as `chunk_requests` shares them out; `drill` has a `stand_in` try them, and tells by the
 `difference` of states whether copies have parted; `trimming` drops the log they stand for. `wiring` connects them.
-Nothing here knows how the order comes about.
+`read_back` checks each restore, also by `samples` of reads. Nothing here knows how the order comes about.
 """

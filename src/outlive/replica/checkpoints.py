@@ -24,6 +24,7 @@ from outlive.errors import OutliveError
 from outlive.replica.apply import Applier, Mark
 from outlive.replica.drivers import StateDriver
 from outlive.replica.notes import FOR_EVER
+from outlive.replica.samples import Samples
 from outlive.storage.snapshots import Chunk, Facts, Manifest, Snapshot, SnapshotStore, SnapshotWriter
 from outlive.types import Index, Membership, ReplicaId
 
@@ -78,6 +79,9 @@ class Checkpoints:
         self.on_taken: Callable[[Snapshot], None] = lambda snapshot: None
         self.is_dying: Callable[[], bool] = lambda: False
         """Whether the service has ended, or has replaced itself: then the state that it gave may be empty."""
+        self.samples: Samples | None = None
+        self.version = ""
+        """Of the service. With the samples, it is what a read-back needs to know of a snapshot."""
         self._applier = applier
         self._agreement = applier.majority.agreement
         self._store = store
@@ -155,6 +159,7 @@ class Checkpoints:
         try:
             try:
                 writer = await asyncio.to_thread(self._store.writer)
+                samples = await asyncio.to_thread(self.samples.take, facts.base.index) if self.samples else ()
                 service = await asyncio.to_thread(_capture, self._driver, writer)
                 sessions = self._applier.sessions.dump()
             finally:
@@ -168,7 +173,7 @@ class Checkpoints:
             if stretch != self._applier.stretch or self._halted or self.is_dying():
                 await asyncio.to_thread(writer.abandon)
                 return None
-            manifest = Manifest(self._cluster, self._driver.name, facts, service, chunks)
+            manifest = Manifest(self._cluster, self._driver.name, facts, service, chunks, self.version, samples)
             snapshot = await asyncio.to_thread(writer.commit, manifest)
             if self._halted:  # by now: those that were there have been dropped already
                 self._store.drop(snapshot.index, snapshot.index)

@@ -10,6 +10,8 @@ Databases are opened, and whole documents held in memory: this is work for a pro
 from __future__ import annotations
 
 import filecmp
+import fnmatch
+import glob
 import itertools
 import json
 import re
@@ -17,7 +19,6 @@ import sqlite3
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import closing
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +30,6 @@ from outlive.storage.snapshots import Snapshot
 
 WHOLE = "the state"
 ORDER = "the order of its items"
-NOW = "the present time"
 CHANCE, CLOCK, IDS = "chance", "the clock", "random ids"
 
 _SQLITE = b"SQLite format 3\0"
@@ -39,10 +39,11 @@ _ID = re.compile(
     r"[0-9a-f]{8}-(?:[0-9a-f]{4}-){3}[0-9a-f]{12}|[0-9a-f]{16,}|(?=\D*\d)[\w-]{16,}", re.ASCII | re.IGNORECASE
 )
 _TIME = re.compile(r"\d{4}-\d\d-\d\d([T ]\d\d:\d\d.*)?|\d\d:\d\d:\d\d.*", re.ASCII)
-_NUMBER = re.compile(r"\d{1,9}", re.ASCII)
+_NUMBERED = re.compile(r"(?:(?<=/)|(?<=, row ))\d+(?=/|, column|, the order|, its answer)", re.ASCII)
+_IN_BYTES = "in the "
 _UNITS = (1, 10**3, 10**6, 10**9)
 """In which the time since the epoch is told, of a second."""
-_DAY_SECONDS = 86_400
+_YEAR_SECONDS = 365 * 86_400
 _BETWEEN_WORDS = re.compile(rb"[\s\"',;=<>{}\[\]]+")
 
 
@@ -56,9 +57,14 @@ class Difference(msgspec.Struct, frozen=True):
     cause: str
 
     @property
-    def lasts(self) -> bool:
-        """Whether the one state holds what the other does not: else it is only given out later, or in another order."""
-        return self.at not in (ORDER, NOW)
+    def pattern(self) -> str:
+        """What an operator may ignore so as to leave out this place, and its like in other items or rows."""
+        named = self.where if self.at.startswith(_IN_BYTES) else str(self)
+        return _NUMBERED.sub("*", glob.escape(named))
+
+    def is_within(self, pattern: str) -> bool:
+        """Say whether a pattern names this place, or one that holds it."""
+        return any(fnmatch.fnmatchcase(str(self), pattern + more) for more in ("", "/*", ", *"))
 
     def __str__(self) -> str:
         return f"{self.where}, {self.at}" if self.at else self.where
@@ -117,23 +123,14 @@ def _of_files(name: str, one: Path, other: Path) -> Iterator[Difference]:
 def _of_bytes(name: str, one: Path, other: Path) -> Iterator[Difference]:
     if filecmp.cmp(one, other, shallow=False):
         return
-    if max(one.stat().st_size, other.stat().st_size) <= limits.DRILL_JSON_BYTES_MAX and _words(one) == _words(other):
-        yield Difference(name or WHOLE, ORDER, CHANCE)
-        return
     with one.open("rb") as first, other.open("rb") as second:
         for start in itertools.count(0, limits.SNAPSHOT_CHUNK_BYTES):
             pieces = first.read(limits.SNAPSHOT_CHUNK_BYTES), second.read(limits.SNAPSHOT_CHUNK_BYTES)
             if pieces[0] != pieces[1]:
-                at = f"in the {limits.SNAPSHOT_CHUNK_BYTES} bytes from {start} on"
+                at = f"{_IN_BYTES}{limits.SNAPSHOT_CHUNK_BYTES} bytes from {start} on"
                 yield Difference(name or WHOLE, at, _cause_among(*map(_BETWEEN_WORDS.split, pieces)))
             if pieces[0] != pieces[1] or not pieces[0]:
                 return
-
-
-def _words(path: Path) -> int:
-    """Return a number that stands for the words in a file, in whatever order."""
-    with path.open("rb") as file:
-        return sum(hash(word) for line in file for word in _BETWEEN_WORDS.split(line))
 
 
 # --- SQLite ----------------------------------------------------------------------------------------------------------
@@ -147,7 +144,7 @@ def _is_database(path: Path) -> bool:
 
 
 def _of_databases(name: str, one: Path, other: Path) -> Iterator[Difference]:
-    """Yield the first row that differs of each table. Virtual tables are made of others, which are compared."""
+    """Yield where the tables differ. Virtual tables are made of others, which are compared."""
     try:
         with closing(sqlite3.connect(one)) as first, closing(sqlite3.connect(other)) as second:
             first.text_factory = second.text_factory = bytes
@@ -161,15 +158,20 @@ def _of_databases(name: str, one: Path, other: Path) -> Iterator[Difference]:
                     continue
                 title = table.decode()
                 query = 'SELECT * FROM "{}"'.format(title.replace('"', '""'))  # noqa: S608 - a name of its own schema
-                pairs = itertools.zip_longest(first.execute(query), second.execute(query))
-                for number, (row, match) in enumerate(pairs, 1):
-                    if row != match:
-                        yield Difference(
-                            f"{name or WHOLE}, table {title}", f"row {number}", _cause_among(row or (), match or ())
-                        )
-                        break
+                yield from _of_rows(f"{name or WHOLE}, table {title}", first.execute(query), second.execute(query))
     except sqlite3.Error:
         yield from _of_bytes(name, one, other)
+
+
+def _of_rows(table: str, one: sqlite3.Cursor, other: sqlite3.Cursor) -> Iterator[Difference]:
+    for number, (row, match) in enumerate(itertools.zip_longest(one, other), 1):
+        if row is None or match is None:
+            yield Difference(table, "the number of its rows", CHANCE)
+            return
+        if row != match:
+            for (column, *_), ours, theirs in zip(one.description, row, match, strict=True):
+                if ours != theirs:
+                    yield Difference(table, f"row {number}, column {column}", likely_cause(ours, theirs))
 
 
 # --- JSON ------------------------------------------------------------------------------------------------------------
@@ -196,7 +198,7 @@ def _of_values(where: str, one: Any, other: Any) -> Iterator[Difference]:
         for number, pair in enumerate(zip(one, other, strict=True)):
             yield from _of_values(f"{where}/{number}", *pair)
     elif one != other:
-        yield Difference(where or WHOLE, NOW if _tells_now(one, other) else "", likely_cause(one, other))
+        yield Difference(where or WHOLE, "", likely_cause(one, other))
 
 
 def _are_reordered(one: list[Any], other: list[Any]) -> bool:
@@ -233,18 +235,5 @@ def _cause_among(one: Iterable[object], other: Iterable[object]) -> str:
 
 def _is_time(value: object) -> bool:
     if isinstance(value, int | float):
-        return any(_is_near(value / unit, 365) for unit in _UNITS)
+        return any(abs(value / unit - time.time()) < _YEAR_SECONDS for unit in _UNITS)
     return isinstance(value, str) and _TIME.fullmatch(value) is not None
-
-
-def _tells_now(one: object, other: object) -> bool:
-    """Say whether two values tell a time, the other one that of this day: many tell no more than when they are read."""
-    if isinstance(one, str) and isinstance(other, str):
-        numbers, others = ([int(number) for number in _NUMBER.findall(text)] for text in (one, other))
-        days = [datetime.fromtimestamp(time.time() + shift, UTC) for shift in (-_DAY_SECONDS, 0, _DAY_SECONDS)]
-        return len(numbers) == len(others) and any({day.year, day.day} <= {*others} for day in days)
-    return _is_time(one) and isinstance(other, int | float) and any(_is_near(other / unit, 1) for unit in _UNITS)
-
-
-def _is_near(seconds: float, days: int) -> bool:
-    return abs(seconds - time.time()) < days * _DAY_SECONDS

@@ -6,10 +6,7 @@ equal. It takes place in a process of its own; here is decided when, and what fo
 
     passed    the log may be trimmed up to that snapshot, at every replica: peers are told
     failed    nothing is trimmed any more, and the operator is told why; tried again some checkpoints later
-    parted    the same: equal commands led to another state
-
-`on_parted` is told where states differ. That is so too where a service takes a snapshot without a complaint and lacks
-something then: no copy would notice what it lacks when it begins with one.
+    parted    the same, and `on_parted` is told: equal commands led to another state
 
 Which replica it falls to follows from the last snapshot that is proven, so that they take turns without a word. Where
 two think that it is theirs, only time is lost.
@@ -18,7 +15,6 @@ two think that it is theirs, only time is lost.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import random
 from collections.abc import Awaitable, Callable
@@ -45,7 +41,7 @@ _PART = ".log"
 
 
 class Parted(NamedTuple):
-    """Copies hold different states, or will: by something that they do not share, or that no restore brings back."""
+    """Copies hold different states, or will: by something that they do not share."""
 
     first: Index
     last: Index
@@ -121,7 +117,7 @@ class Drill:
 
     async def run(self) -> None:
         """Look for ever; ends by being cancelled."""
-        await asyncio.to_thread(_clear, self._work)  # of a drill that the last process did not see to its end
+        await asyncio.to_thread(remove_tree, self._work)  # of a drill that the last process did not see to its end
         while True:
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
             if self._due() and self._ready() and self._ordering.writable:
@@ -201,7 +197,7 @@ class Drill:
 
     def _judge(self, report: Report, start: Snapshot, end: Snapshot) -> None:
         before, self._tried = self._statistics.result, start.slot
-        parted = report.difference
+        parted = report.difference if report.result == "parted" else None
         why = report.why if parted is None else f"{parted}; the likely cause: {parted.cause}"
         self._statistics = DrillStatistics(report.result, why, start.index, end.index)
         facts = {"restored": start.index, "compared": end.index} | ({"why": why} if why else {})
@@ -225,14 +221,9 @@ _HINTS = {
 }
 
 
-def _clear(work: Path) -> None:
-    with contextlib.suppress(FileNotFoundError):
-        remove_tree(work)
-
-
 def _lay_out(work: Path, *snapshots: Snapshot) -> None:
     """Give a drill snapshots of its own, which outlast those of the store."""
-    _clear(work)
+    remove_tree(work)
     work.mkdir(parents=True)
     for snapshot in snapshots:
         os.link(snapshot.path, work / snapshot.path.name)

@@ -4,7 +4,8 @@ A drill tries one snapshot in twelve, and a copy that restarts takes the newest.
 forgets a field, or a start that changes a row, would cost that copy acknowledged writes. After a restart of all copies
 nobody could tell any more.
 
-Equal bytes settle it. Other bytes may still mean the same, and the process of a drill judges that (see `stand_in`).
+Other bytes may still mean the same, which a process of its own finds out (see `difference`). And the same bytes may
+hide a loss, so the service also has to answer some reads as before (see `samples`).
 """
 
 from __future__ import annotations
@@ -12,42 +13,72 @@ from __future__ import annotations
 import asyncio
 import os
 from pathlib import Path
+from typing import NamedTuple
 
-from outlive import limits
 from outlive.durable import remove_tree
 from outlive.errors import OutliveError
 from outlive.replica.drill import WORK, Stage
-from outlive.replica.drivers import StateDriver
-from outlive.replica.stand_in import Report, take_state
+from outlive.replica.drivers import PiecesReader, StateDriver
+from outlive.replica.restore import Doubt
+from outlive.replica.samples import Samples
+from outlive.replica.stand_in import Report, not_taken_back, take_state
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 
 GIVEN_BACK = "given-back"
 """A directory beside the snapshot, with what the service gave out."""
 
 
-async def read_back(driver: StateDriver, stage: Stage, snapshot: Snapshot) -> str:
-    """Say why the service that has just started may not hold the snapshot's state; empty if it does."""
-    try:
-        report = await _compare(driver, stage, snapshot)
-    except TimeoutError:
-        return f"it takes more than {limits.READ_BACK_SECONDS_MAX:g} s to compare the states"
-    except (OutliveError, OSError) as error:
-        return f"its state can't be read back: {error}"
-    finally:
-        await asyncio.to_thread(remove_tree, stage.home)
-    return report.why if report.result == "failed" else ""
+class ReadBack(NamedTuple):
+    """Checks the restores of one copy, whose service is of `version`."""
+
+    driver: StateDriver
+    samples: Samples
+    stage: Stage
+    version: str
+
+    async def check(self, snapshot: Snapshot) -> Doubt | None:
+        """Say why the service that has just started may not hold the snapshot's state."""
+        self.samples.hear(sample.head for sample in snapshot.manifest.samples)  # or the next one would have none
+        try:
+            same = await asyncio.to_thread(_has_same_bytes, self.driver, snapshot)
+            report = Report("passed") if same else await _compare(self.driver, self.stage, snapshot)
+        except (OutliveError, OSError) as error:
+            return Doubt(f"its state can't be read back: {error}", certain=False)
+        if report.result != "passed":
+            may_migrate = snapshot.manifest.version != self.version
+            return Doubt(report.why, certain=report.difference is not None and not may_migrate)
+        if read := await asyncio.to_thread(self.samples.differing, snapshot):
+            return Doubt(not_taken_back(read).why, certain=False)  # it may only tell today's date
+        return None
+
+
+class _Expected:
+    """A sink that compares and keeps nothing, so that it works on a full disk."""
+
+    def __init__(self, snapshot: Snapshot) -> None:
+        self.rest = PiecesReader(snapshot.service())
+        self.equal = True
+
+    def write(self, data: bytes) -> None:
+        self.equal = self.equal and self.rest.read(len(data)) == data
+
+
+def _has_same_bytes(driver: StateDriver, snapshot: Snapshot) -> bool:
+    expected = _Expected(snapshot)
+    driver.capture(expected)
+    return expected.equal and not expected.rest.read(1)
 
 
 async def _compare(driver: StateDriver, stage: Stage, snapshot: Snapshot) -> Report:
-    back = await asyncio.to_thread(_take, driver, stage.home / WORK, snapshot)
-    if back.manifest.service == snapshot.manifest.service:
-        return Report("passed")
-    async with asyncio.timeout(limits.READ_BACK_SECONDS_MAX):
+    try:
+        await asyncio.to_thread(_lay_out, driver, stage.home / WORK, snapshot)
         return await stage.perform()
+    finally:
+        await asyncio.to_thread(remove_tree, stage.home)
 
 
-def _take(driver: StateDriver, work: Path, snapshot: Snapshot) -> Snapshot:
+def _lay_out(driver: StateDriver, work: Path, snapshot: Snapshot) -> None:
     remove_tree(work)
     store = SnapshotStore(work / GIVEN_BACK, snapshot.manifest.cluster)
     os.link(snapshot.path, work / snapshot.path.name)
-    return take_state(driver, store, snapshot)
+    take_state(driver, store, snapshot)

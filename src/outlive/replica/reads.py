@@ -21,7 +21,7 @@ from collections import deque
 from collections.abc import Callable
 
 from outlive.ordering import Ordering
-from outlive.protocols.canonical import delivery_bytes
+from outlive.protocols.canonical import delivery_bytes, read_bytes
 from outlive.protocols.fields import SAFE_METHODS
 from outlive.protocols.problems import problem
 from outlive.replica.apply import Applier
@@ -120,6 +120,8 @@ class Reads:
         *,
         exclusive: bool,
     ) -> None:
+        self.on_read: Callable[[Call], None] = lambda call: None
+        """Told of each read that the service answers with 200."""
         self._ordering = ordering
         self._applier = applier
         self._agreement = applier.majority.agreement
@@ -232,9 +234,8 @@ class Reads:
 
     def _send(self, read: Read) -> None:
         read.index, read.stretch = self._applier.applied, self._applier.stretch
-        injected = b"Outlive-Index: %d\r\nlog-index: %d\r\n" % (read.index, read.index)
         self._applier.holds += self._exclusive
-        data = delivery_bytes(read.call.head, injected, read.call.body)
+        data = read_bytes(read.call.head, read.index, read.call.body)
         wanted = functools.partial(self._open.__contains__, read)
         self._pool.call(data, read.call.method, lambda answer: self._on_answer(read, answer), wanted)
 
@@ -243,6 +244,8 @@ class Reads:
         self._applier.holds -= self._exclusive
         if self._exclusive:
             self._applier.advance()  # first: whoever is answered may come with another read at once
+        if isinstance(answer, Outcome) and answer.status == 200:
+            self.on_read(read.call)
         self._conclude(read, answer)
 
     def _pass(self, read: Read) -> None:

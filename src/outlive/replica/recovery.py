@@ -313,7 +313,7 @@ class Recovery:
         first, last = self._applier.current_index, self._applier.last_sent
         self._applier.stop()
         if self._mode == "contract":
-            self.starter.in_question = first, last, cause
+            self.starter.in_question = first, last, cause, alone
         else:
             self._majority.rulings.failed(first, cause, alone=alone)
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import structlog
 
@@ -26,7 +26,15 @@ from outlive.types import Slot
 log = structlog.get_logger(room="replica")
 
 T = TypeVar("T")
-CHANGED = "the service starts with another state than its snapshot holds, and no log leads around that"
+UNCONFIRMED = "the service may lack some of its snapshot, and there is no earlier start"
+
+
+class Doubt(NamedTuple):
+    """Why a restored service may not hold the state of its snapshot."""
+
+    why: str
+    certain: bool
+    """It does not. Else the states could not be compared, only a read differs, or a new version may have migrated."""
 
 
 class RestoreFailed(Exception):
@@ -46,7 +54,7 @@ class Restorer:
         driver: StateDriver,
         ordering: Ordering,
         obtain: Callable[[Slot], Awaitable[None]],
-        read_back: Callable[[Snapshot], Awaitable[str]] | None = None,
+        read_back: Callable[[Snapshot], Awaitable[Doubt | None]] | None = None,
     ) -> None:
         self.offline = driver.offline
         """The service must not run while it gets its state."""
@@ -55,10 +63,15 @@ class Restorer:
         self._ordering = ordering
         self._obtain = obtain
         self._read_back = read_back
-        self.failure = ""
-        """Why the last restore failed; empty if it did not."""
+        self._failure = ""
+        self._failed_at: Slot = 0
         self.tried: Counter[bytes] = Counter()
         """How often each snapshot was put into a service since one last served."""
+
+    @property
+    def failure(self) -> str:
+        """Why a restore failed; empty once a snapshot as new was restored, or a newer one has passed a drill."""
+        return "" if self._failed_at < self._store.proven < limits.COUNTER_MAX else self._failure
 
     async def newest(self) -> Snapshot | None:
         """Return the snapshot to begin with, verified; None if the log tells everything from the beginning."""
@@ -90,24 +103,29 @@ class Restorer:
         try:
             await self._using(snapshot, self._driver.restore, snapshot.service_size, snapshot.service())
         except RestoreFailed as error:
-            self.failure = str(error)
-            self._store.doubt(snapshot)
+            self._give_up(snapshot, str(error))
             raise
-        self.failure = ""
         seconds = round(loop.time() - started_at, 3)
         log.info("service restored", index=snapshot.index, bytes=snapshot.service_size, seconds=seconds)
 
     async def confirm(self, snapshot: Snapshot) -> None:
-        """Raise RestoreFailed if the running service lacks some of the snapshot, and an earlier start is possible."""
-        if self._read_back is None or not (why := await self._read_back(snapshot)):
-            return
+        """Raise RestoreFailed if the running service lacks some of the snapshot; or may, and can start earlier."""
+        doubt = None if self._read_back is None else await self._read_back(snapshot)
+        if doubt is not None and (doubt.certain or self._can_start_before(snapshot)):
+            self._give_up(snapshot, doubt.why)
+            raise RestoreFailed(doubt.why)
+        if doubt is not None:
+            log.warning(UNCONFIRMED, index=snapshot.index, why=doubt.why, hint="that is as it should be in a migration")
+        if snapshot.slot >= self._failed_at:
+            self._failure = ""
+
+    def _can_start_before(self, snapshot: Snapshot) -> bool:
         begin = self._ordering.base.slot
-        if begin and not any(begin <= other.slot < snapshot.slot for other in self._store.held):
-            log.warning(CHANGED, index=snapshot.index, why=why, hint="fine after a migration; else mend its restore")
-            return
-        self.failure = why
+        return not begin or any(begin <= other.slot < snapshot.slot for other in self._store.held)
+
+    def _give_up(self, snapshot: Snapshot, why: str) -> None:
+        self._failure, self._failed_at = why, max(self._failed_at, snapshot.slot)
         self._store.doubt(snapshot)
-        raise RestoreFailed(why)
 
     async def sessions(self, snapshot: Snapshot) -> SessionTable:
         """Return the session table as of the snapshot. Raises RestoreFailed."""

@@ -6,9 +6,10 @@ to hold:
     once the snapshot was put back, the service gives it out again
     once the log was executed, it gives out what a living copy gave there
 
-A service may write equal states down differently, so for the second both are put back and taken again if they differ.
-That alone would hide whatever the service does not take back, for it would be gone from both. What is given out in
-other words each time, as the time of day, can't be compared: so a state that differs is put back several times.
+Both times it also has to answer the sample reads as that copy did.
+
+Every difference counts, unless the operator has named its place. Nothing here can tell the time of an export from a
+time of creation that the restore has lost, or a set from a queue.
 
 It all belongs in a process of its own, beside which nobody waits.
 """
@@ -18,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+import shlex
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Literal
@@ -35,6 +37,7 @@ from outlive.replica.drivers import StateDriver
 from outlive.replica.majority import Majority, MajorityOptions
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import Restorer
+from outlive.replica.samples import Samples
 from outlive.replica.service import Service
 from outlive.replica.sessions import SessionTable
 from outlive.replica.starter import StateMode
@@ -44,7 +47,6 @@ from outlive.types import Base, Batch, Index, Membership, ReplicaId, Slot
 
 ALONE = ReplicaId(0)
 INCOMPLETE = "state that the snapshot leaves out, or copies that had parted before"
-NOT_TAKEN_BACK = "the service does not take it back"
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -52,7 +54,7 @@ class Report(msgspec.Struct, frozen=True):
 
     result: Literal["passed", "failed", "parted"]
     why: str = ""
-    """What a pass does not say, or why it failed."""
+    """Why it failed."""
     difference: Difference | None = None
     """Where states differ that must not, and the likely cause."""
 
@@ -121,7 +123,7 @@ class StandIn:
     """Throwaway copies of a service, one after another, each in a new directory below `home`.
 
     Args: `service` is not started yet; it and `driver` have an address and places of their own. `depth` calls are sent
-    ahead of their answers.
+    ahead of their answers. The places in `ignored` are not compared.
     """
 
     def __init__(
@@ -133,6 +135,7 @@ class StandIn:
         http: HttpLimits,
         mode: StateMode,
         depth: int = 1,
+        ignored: Sequence[str] = (),
     ) -> None:
         self._home = home
         self._service = service
@@ -141,8 +144,10 @@ class StandIn:
         self._http = http
         self._mode = mode
         self._depth = depth
-        self.offline = driver.offline
-        """The state is files that we put in their place ourselves."""
+        self._ignored = ignored
+        self._samples = Samples(address, ignored)
+        self.misread: Difference | None = None
+        """A sample read that the last one gave another answer to than the living copy."""
         self.failed: frozenset[Index] = frozenset()
         """Commands that the last one failed."""
         self._numbers = itertools.count(1)
@@ -153,10 +158,10 @@ class StandIn:
         room.mkdir(parents=True)
         return room
 
-    def between(self, one: Snapshot, other: Snapshot) -> dict[str, Difference]:
-        """Return where the service's states in two snapshots differ, by place."""
-        found = itertools.islice(differences(one, other, self.room()), limits.DRILL_DIFFERENCES_MAX)
-        return {difference.where: difference for difference in found}
+    def between(self, one: Snapshot, other: Snapshot) -> Difference | None:
+        """Return the first place in which the service's states in two snapshots differ."""
+        found = differences(one, other, self.room())
+        return next((place for place in found if not any(map(place.is_within, self._ignored))), None)
 
     def find_nothing(self) -> None:
         """Raise Misbehaviour if there is a state to be had before any stand-in was started.
@@ -175,14 +180,12 @@ class StandIn:
         self,
         start: Snapshot,
         log: Sequence[Delivered] = (),
-        end: Index = 0,
+        until: Snapshot | None = None,
         left_out: frozenset[Index] = frozenset(),
-        pause: float = 0.0,
     ) -> Snapshot:
-        """Begin with a snapshot, execute `log` behind it up to `end`, and return what the state is then.
+        """Begin with a snapshot, execute `log` behind it up to `until`, and return what the state is then.
 
-        Commands in `left_out` are not executed; what comes later in the log may set aside a command before. `pause`
-        seconds go by before the state is taken.
+        Commands in `left_out` are not executed; what comes later in the log may set aside a command before.
         Raises OutliveError if it does not get there.
         """
         room = self.room()
@@ -197,7 +200,7 @@ class StandIn:
         majority = Majority(ALONE, past, Nobody(), room / "answers", lambda: facts.time_ms, lambda: b"", options)
         majority.agreement.left_out = left_out
         applier = Applier(past, lane, majority, self._depth, facts.membership)
-        end = end or facts.base.index
+        end = (until or start).index
         applier.due = lambda before, after: before.commands < end <= after.commands  # there it stands still, for good
         applier.on_quiet = lambda stretch: None
         restorer = Restorer(store, self._driver, past, _nobody)
@@ -205,9 +208,10 @@ class StandIn:
         running = asyncio.create_task(recovery.run())
         try:
             await self._arrival(end, applier, restorer, running)
-            await asyncio.sleep(pause)
             self.failed = applier.sessions.failed()
-            return await asyncio.to_thread(take_state, self._driver, store, start)
+            state = await asyncio.to_thread(take_state, self._driver, store, start)
+            self.misread = await asyncio.to_thread(self._samples.differing, until or start)
+            return state
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
@@ -235,7 +239,7 @@ def take_state(driver: StateDriver, store: SnapshotStore, like: Snapshot) -> Sna
     writer = store.writer()
     try:
         driver.capture(writer)
-        return writer.commit(msgspec.structs.replace(like.manifest, service=writer.end_part(), sessions=()))
+        return writer.commit(msgspec.structs.replace(like.manifest, service=writer.end_part(), sessions=(), samples=()))
     except BaseException:
         writer.abandon()
         raise
@@ -254,62 +258,25 @@ async def carry_out(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequ
         return Report("failed", str(error))
 
 
-async def judge_restore(stand_in: StandIn, source: Snapshot, back: Snapshot) -> Report:
-    """Say whether a living copy that was given `source`, and then gave out `back`, holds the same state."""
-    try:
-        await asyncio.to_thread(stand_in.find_nothing)
-        lost = await _lost(stand_in, source, back)
-    except (OutliveError, OSError) as error:
-        return Report("failed", str(error))
-    return _changed_by_start(lost) if lost else Report("passed")
-
-
-def _changed_by_start(lost: dict[str, Difference]) -> Report:
-    return Report("failed", f"a start from a snapshot changes {next(iter(lost.values()))}")
-
-
 async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered]) -> Report:
-    if lost := await _lost(stand_in, start, await stand_in.carry_on(start)):
-        if stand_in.offline:  # it may only have compacted its files, which is no reason to refuse writes
-            return _changed_by_start(lost)
-        return Report("failed", difference=_first(lost, NOT_TAKEN_BACK))
-    there = await stand_in.carry_on(start, log, end.index)
-    if not stand_in.between(there, end):
-        return Report("passed")
-    made_good = SessionTable.load(end.sessions()).failed() - stand_in.failed
-    if made_good and not stand_in.between(await stand_in.carry_on(start, log, end.index, made_good), end):
-        return Report("passed")  # the service failed them for a moment, and living copies do not make that good
-    ours, theirs = [await stand_in.carry_on(one) for one in (there, end)]
-    parted = stand_in.between(ours, theirs)
-    noise = await _noise(stand_in, end, theirs, {*parted})
-    parted = {where: found for where, found in parted.items() if where not in noise}
-    if not parted:
-        first = next(iter(noise.values()), None)
-        return Report("passed", f"not compared, since it is given out differently each time: {first}" if first else "")
-    again = stand_in.between(there, await stand_in.carry_on(start, log, end.index))
-    by_chance = next((found for where, found in again.items() if where not in noise), None)
-    return Report("parted", difference=by_chance or _first(parted, INCOMPLETE))
+    if lost := stand_in.between(start, await stand_in.carry_on(start)):
+        return not_taken_back(lost)
+    misread = stand_in.misread
+    there = await stand_in.carry_on(start, log, end)
+    parted = stand_in.between(there, end)
+    # The service may have failed some for a moment, and living copies do not make that good.
+    made_good = SessionTable.load(end.sessions()).failed() - stand_in.failed if parted else None
+    if not parted or (made_good and not stand_in.between(await stand_in.carry_on(start, log, end, made_good), end)):
+        misread = misread or stand_in.misread
+        return not_taken_back(misread) if misread else Report("passed")
+    for state in (end, there):  # it may be the export that differs, which is no reason to refuse writes
+        if lost := stand_in.between(state, await stand_in.carry_on(state)):
+            return not_taken_back(lost)
+    by_chance = stand_in.between(there, await stand_in.carry_on(start, log, end))
+    return Report("parted", difference=by_chance or msgspec.structs.replace(parted, cause=INCOMPLETE))
 
 
-async def _lost(stand_in: StandIn, source: Snapshot, back: Snapshot) -> dict[str, Difference]:
-    """Return what of `source` is missing from `back`, which the service gave out once it was given that."""
-    lost = {where: found for where, found in stand_in.between(source, back).items() if found.lasts}
-    noise = await _noise(stand_in, source, back, {*lost}) if lost else {}
-    return {where: found for where, found in lost.items() if where not in noise}
-
-
-async def _noise(stand_in: StandIn, source: Snapshot, taken: Snapshot, suspects: set[str]) -> dict[str, Difference]:
-    """Return what is different each time that `source` is put back and taken again, as `taken` was.
-
-    `suspects` are the places that matter: there is no more to be found out once all are known to be noise.
-    """
-    noise: dict[str, Difference] = {}
-    for pause in (limits.DRILL_PAUSE_SECONDS, *itertools.repeat(0.0, limits.DRILL_RESTORES - 1)):
-        noise |= stand_in.between(taken, await stand_in.carry_on(source, pause=pause))
-        if suspects <= noise.keys():
-            break
-    return noise
-
-
-def _first(found: dict[str, Difference], cause: str) -> Difference:
-    return msgspec.structs.replace(next(iter(found.values())), cause=cause)
+def not_taken_back(lost: Difference) -> Report:
+    """Return the report on a service that gives out another state than it was given."""
+    flag = f"--snapshot-ignore {shlex.quote(lost.pattern)}"
+    return Report("failed", f"a start from a snapshot changes {lost} (if that means nothing, add {flag})", lost)

@@ -55,8 +55,8 @@ class Starter:
         """A snapshot came that leads further than this copy."""
         self.began_with: Index = 0
         """Of the snapshot that the service was started with; 0 for none."""
-        self.in_question: tuple[Index, Index, Cause] | None = None
-        """Commands that were at a `contract` service when it failed: it will say whether it has them."""
+        self.in_question: tuple[Index, Index, Cause, bool] | None = None
+        """Commands that were at a `contract` service when it failed, alone or not: it will say if it has them."""
         self._choosing = True
         """The snapshot to begin with is being chosen or restored: another one comes too late for this start."""
         self._mode = mode
@@ -137,8 +137,8 @@ class Starter:
         """
         question, self.in_question = self.in_question, None
         if question is not None and last < question[1]:
-            first, _, cause = question
-            self._majority.rulings.failed(max(first, last + 1), cause)
+            first, _, cause, alone = question
+            self._majority.rulings.failed(max(first, last + 1), cause, alone=alone)
         rulings = self._majority.rulings
         set_aside = rulings.of(last) is not None or rulings.next_set_aside(known + 1) <= last
         return set_aside or rulings.has_to_answer_anew(last) or 0 < self._majority.wrong_at <= last

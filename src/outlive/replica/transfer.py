@@ -30,6 +30,7 @@ from outlive.errors import Misbehaviour, StorageBroken
 from outlive.ordering import Ordering
 from outlive.replica.chunk_requests import ChunkRequests
 from outlive.replica.peers import PeerChannel
+from outlive.replica.samples import Samples
 from outlive.storage.snapshots import Manifest, Partial, Snapshot, SnapshotStore, chunk_hash, unseal
 from outlive.types import Index, ReplicaId, Slot
 from outlive.wire import MessageCodec
@@ -53,6 +54,8 @@ class Offer(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """The last that a drill has started a service from, as far as the replica knows."""
     full: bool = False
     """Its disk has no room for commands of clients."""
+    reads: tuple[bytes, ...] = ()
+    """Some that its clients have sent since the last offer, see `samples`."""
 
 
 class AskManifest(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -131,6 +134,7 @@ class Transfer:
         rng: random.Random,
     ) -> None:
         self.on_overtaken: Callable[[], None] = lambda: None
+        self.samples: Samples | None = None
         self._channel = channel
         self.store = store
         self._ordering = ordering
@@ -210,20 +214,22 @@ class Transfer:
 
     async def _tell_for_ever(self) -> None:
         while True:
-            self._tell(self._channel.peers())
+            self._tell(self._channel.peers(), self.samples.news() if self.samples else ())
             self._look()
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
 
-    def _tell(self, to: tuple[ReplicaId, ...]) -> None:
+    def _tell(self, to: tuple[ReplicaId, ...], reads: tuple[bytes, ...] = ()) -> None:
         held = self.store.held
         offered = (held[0].slot, held[0].index, held[0].size, held[0].hash) if held else (0, 0, 0, b"")
         self._channel.send(
-            to, CODEC.encode(Offer(self._applied(), *offered, self.store.proven, not self._ordering.writable))
+            to, CODEC.encode(Offer(self._applied(), *offered, self.store.proven, not self._ordering.writable, reads))
         )
 
     def _on_offer(self, sender: ReplicaId, offer: Offer) -> None:
         before = self._heard.get(sender)
         self._heard[sender] = _Heard(offer, self._loop.time())
+        if self.samples:
+            self.samples.hear(offer.reads)
         if offer.proven <= offer.slot:  # else it trusts all without trying
             self.store.prove(offer.proven)
         if before is None or not self._lately(before):
@@ -311,8 +317,8 @@ class Transfer:
         return newest < self._needed <= offer.slot or self._beats_replay(offer.index, offer.size, reached)
 
     def _beats_replay(self, index: Index, size: int, applied: Index) -> bool:
-        """As `beats_replay`; but a copy whose service refused its snapshot must be left to the log."""
-        return not self.store.doubted and beats_replay(index, size, applied)
+        """As `beats_replay`; but the log is the safer way before a drill has passed, or after a restore has failed."""
+        return self.store.proven > 0 and not self.store.doubted and beats_replay(index, size, applied)
 
     async def _fetch(self, source: ReplicaId, offer: Offer) -> Snapshot:
         while not self._inbox.empty():

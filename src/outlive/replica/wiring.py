@@ -14,6 +14,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Rulings       a command set aside                  Majority, which tells Recovery
     Rulings       snapshots that are not the same      Copy, which drops them
     Rulings       answers to be given anew             Majority, which tells Recovery and Copy
+    Reads         a read that went well                Samples, which Checkpoints and Transfer ask
     Checkpoints   a snapshot taken                     Drill
     Drill         copies that hold different states    Majority
     Transfer      a snapshot that leads further        Recovery
@@ -41,7 +42,7 @@ from outlive.replica.drill import Drill, Stage
 from outlive.replica.drivers import StateDriver
 from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.majority import Majority, MajorityOptions
-from outlive.replica.read_back import read_back
+from outlive.replica.read_back import ReadBack
 from outlive.replica.reads import Reads
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import Restorer
@@ -85,8 +86,7 @@ class Saving(NamedTuple):
     driver: StateDriver
     schedule: Schedule
     drills: Stage | None = None
-    read_backs: Stage | None = None
-    """Another one, for a copy may restart during a drill."""
+    read_back: ReadBack | None = None
 
 
 class Copy:
@@ -120,6 +120,7 @@ class Copy:
         mesh.subscribe(Channel.ANSWERS, majority.agreement.on_message)
         self.applier = applier = Applier(ordering, self.lane, majority, options.pipeline, ordering.membership.origin)
         ordering.on_delivered = majority.ahead.look
+        reads = Reads(ordering, applier, self.pool, self.passes, exclusive=options.state == "contract")
         self.checkpoints: Checkpoints | None = None
         self.transfer: Transfer | None = None
         self.drill: Drill | None = None
@@ -128,23 +129,7 @@ class Copy:
             mesh.subscribe(Channel.STATE, lambda sender, payload: None)  # a peer's settings may differ
             self.trimmer = Trimmer(ordering, None, lambda: applier.point, dict)
         else:
-            store, driver, schedule, drills, read_backs = saving
-            majority.rulings.on_parted = functools.partial(self._drop_snapshots, store)
-            majority.on_retrial = functools.partial(self._drop_unproven, store)
-            channel = MeshChannel(mesh, Channel.STATE)
-            self.transfer = transfer = Transfer(channel, store, ordering, lambda: applier.applied, world.rng)
-            mesh.subscribe(Channel.STATE, transfer.on_message)
-            self.checkpoints = Checkpoints(applier, store, driver, options.cluster, schedule)
-            self.checkpoints.is_dying = service.is_dying
-            check = None if read_backs is None else functools.partial(read_back, driver, read_backs)
-            self._restorer = Restorer(store, driver, ordering, transfer.obtain, check)
-            self.trimmer = Trimmer(ordering, store, lambda: applier.point, transfer.live)
-            if drills is not None:
-                self.drill = Drill(store, transfer, ordering, options.me, lambda: self.recovery.ready, drills)
-                self.checkpoints.on_taken = self.drill.on_checkpoint
-                self.drill.on_parted = lambda parted: majority.disown(
-                    parted.last, b"", f"{parted.where} of its state ({parted.cause})", equal_until=parted.equal_until
-                )
+            self.trimmer = self._keep_snapshots(saving, mesh, reads, options, world)
         self.recovery = Recovery(options.state, service, ordering, applier, self.lane, self.pool, self._restorer)
         majority.believes_503 |= bool(options.ready)  # such a service has said that it has loaded
         self._single_use = options.answers / "single-use"
@@ -156,8 +141,34 @@ class Copy:
         )
         if self.transfer is not None:
             self.transfer.on_overtaken = self.recovery.starter.begin_again
-        reads = Reads(ordering, applier, self.pool, self.passes, exclusive=options.state == "contract")
         self.desk = AnswerDesk(ordering, applier, reads, self.tunnels, self.recovery, world, observe)
+
+    def _keep_snapshots(
+        self, saving: Saving, mesh: Transport, reads: Reads, options: CopyOptions, world: World
+    ) -> Trimmer:
+        """Build the parts that take, fetch, try and restore snapshots; return what trims the log behind them."""
+        ordering, majority, applier = self._ordering, self.majority, self.applier
+        store, driver, schedule, drills, read_back = saving
+        majority.rulings.on_parted = functools.partial(self._drop_snapshots, store)
+        majority.on_retrial = functools.partial(self._drop_unproven, store)
+        channel = MeshChannel(mesh, Channel.STATE)
+        self.transfer = transfer = Transfer(channel, store, ordering, lambda: applier.applied, world.rng)
+        mesh.subscribe(Channel.STATE, transfer.on_message)
+        self.checkpoints = Checkpoints(applier, store, driver, options.cluster, schedule)
+        self.checkpoints.is_dying = self.service.is_dying
+        check = read_back.check if read_back else None
+        self._restorer = Restorer(store, driver, ordering, transfer.obtain, check)
+        if read_back is not None:
+            reads.on_read = read_back.samples.note
+            transfer.samples = self.checkpoints.samples = read_back.samples
+            self.checkpoints.version = read_back.version
+        if drills is not None:
+            self.drill = Drill(store, transfer, ordering, options.me, lambda: self.recovery.ready, drills)
+            self.checkpoints.on_taken = self.drill.on_checkpoint
+            self.drill.on_parted = lambda parted: majority.disown(
+                parted.last, b"", f"{parted.where} of its state ({parted.cause})", equal_until=parted.equal_until
+            )
+        return Trimmer(ordering, store, lambda: applier.point, transfer.live)
 
     @property
     def doubts_snapshots(self) -> bool:

@@ -74,6 +74,13 @@ class Facts(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     """Payload of all batches up to `base`; checkpoints are scheduled by it."""
 
 
+class Sample(NamedTuple):
+    """A read, and the digest of what the service answered when the snapshot was taken."""
+
+    head: bytes
+    digest: bytes
+
+
 class Manifest(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """What a snapshot holds. Encoded by `seal`, which adds the format's version."""
 
@@ -83,6 +90,9 @@ class Manifest(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     facts: Facts
     service: tuple[Chunk, ...]
     sessions: tuple[Chunk, ...]
+    version: str = ""
+    """Of the service that gave the state out."""
+    samples: tuple[Sample, ...] = ()
 
     @property
     def chunks(self) -> tuple[Chunk, ...]:

@@ -2,6 +2,7 @@
 
 With `--ids`, each note gets a random id, which no answer shows. With `--limit N` a body of more than N bytes is
 refused, as web frameworks do by default. With `--forget`, notes that are restored have lost their text.
+`GET /last` tells the last note, which no snapshot holds.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ OPTIONS.add_argument("--forget", action="store_true")
 OPTIONS.add_argument("--limit", type=int, default=1 << 30)
 
 notes: list[dict[str, str]] = []
+last: dict[str, str] = {}
 lock = threading.Lock()
 
 
@@ -28,7 +30,7 @@ class Notes(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         with lock:
-            self.answer(200, notes)
+            self.answer(200, last if self.path == "/last" else notes)
 
     def do_POST(self) -> None:
         note = {"text": self.body().decode()}
@@ -36,6 +38,7 @@ class Notes(BaseHTTPRequestHandler):
             note["id"] = str(uuid.uuid4())
         with lock:
             notes.append(note)
+            last.update(note)
             self.answer(200, {"ok": True})
 
     def do_PUT(self) -> None:

@@ -69,8 +69,8 @@ class Host:
             self._seat = seats.load(self._data, self._run.host.cluster)
             if not self._seat.replica:
                 self._put_aside("app", "place")  # a `contract` service would be believed, with another history
-            self._layout, served = settings.lay_out(self._run, self._seat)
-        self._facts = {"version": __version__, "rules": served.rules, "hosts": self._run.host.hosts}
+            self._layout, self._served = settings.lay_out(self._run, self._seat)
+        self._facts = {"version": __version__, "rules": self._served.rules, "hosts": self._run.host.hosts}
 
     async def live(self) -> int:
         """Join if need be, and serve."""
@@ -102,7 +102,7 @@ class Host:
             self._give_up_seat()
         while not self._seat.replica:
             await self._try_to_join()
-        config = settings.sidecar_config(self._run, self._layout, self._seat)
+        config = settings.sidecar_config(self._run, self._layout, self._seat, self._served)
         with _on_disk(self._data):
             replace_file(self._data.with_name("sidecar.toml"), dump(config).encode(), 0o600)  # for `members rescue`
         return config

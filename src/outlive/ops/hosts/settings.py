@@ -9,7 +9,6 @@ DATA_DIR/data       the seat, the log, snapshots and the image
 from __future__ import annotations
 
 import glob
-import hashlib
 import os
 from pathlib import Path
 
@@ -45,7 +44,7 @@ class Served(msgspec.Struct, frozen=True):
     @property
     def rules(self) -> str:
         """Equal at two hosts if they make the same of the log."""
-        return BY_FILES + self.files if self.files else hashlib.sha256(msgspec.json.encode(self.version)).hexdigest()
+        return BY_FILES + self.files if self.files else self.version.digest
 
 
 def refuse_wrong(run: RunConfig) -> None:
@@ -126,7 +125,7 @@ def _changed(before: Served, now: Served, data: Path) -> IdentityRefused:
     return IdentityRefused(what, f"undo the change; if it answers old requests alike, {KEEP_LOG}")
 
 
-def sidecar_config(run: RunConfig, directories: Layout, seat: Seat) -> SidecarConfig:
+def sidecar_config(run: RunConfig, directories: Layout, seat: Seat, served: Served) -> SidecarConfig:
     """Return the settings of this host's sidecar."""
     host, founded = run.host, seat.token in seat.founders
     # Pods share an image. And a whole project can't be left empty on a server that comes later.
@@ -139,6 +138,7 @@ def sidecar_config(run: RunConfig, directories: Layout, seat: Seat) -> SidecarCo
         cluster=seat.cluster,
         replica=seat.replica,
         epoch=seat.epoch,
+        version=served.version.digest,
         peers=seat.peers,
         founders=[int(number) for number in seat.peers] if founded else [],
         listen=host.listen,

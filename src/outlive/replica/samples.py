@@ -1,0 +1,117 @@
+"""Sample reads: a few that clients have sent lately, to see whether a restored service answers as the saved one did.
+
+Comparing exports can't show what an export leaves out. `JSON.stringify` makes `{}` of every Map, and integer keys come
+back from JSON as strings: either service gives out the very bytes that it was given, and has lost its data.
+
+So a snapshot holds some reads with the digests of their answers. Replicas tell each other which reads they have seen,
+or a copy without clients would have none.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import json
+import socket
+import time
+from collections.abc import Iterable, Sequence
+
+from outlive import limits
+from outlive.addresses import split_address
+from outlive.protocols.canonical import read_bytes
+from outlive.replica.difference import Difference
+from outlive.storage.snapshots import Sample, Snapshot, chunk_hash
+from outlive.types import Call, Index
+
+_TURNED_AWAY = (401, 403, 429)
+"""A session may have expired since, which says nothing of the state."""
+
+
+class Samples:
+    """Sample reads of the service at `address`, but for those that a pattern in `ignored` names."""
+
+    def __init__(self, address: str, ignored: Sequence[str] = ()) -> None:
+        self._address = split_address(address)
+        self._ignored = ignored
+        self._recent: dict[bytes, bytes] = {}
+        """Heads by their request line, the newest last."""
+        self._untold: dict[bytes, bytes] = {}
+
+    def note(self, call: Call) -> None:
+        """Remember a read that a client got 200 for."""
+        if call.method == b"GET" and not call.body:
+            _keep(self._untold, call.head)
+
+    def news(self) -> tuple[bytes, ...]:
+        """Return the reads that peers have not been told of."""
+        heads, self._untold = tuple(self._untold.values()), {}
+        self.hear(heads)
+        return heads
+
+    def hear(self, heads: Iterable[bytes]) -> None:
+        """Remember reads that a peer has seen."""
+        for head in heads:
+            _keep(self._recent, head)
+
+    def take(self, index: Index) -> tuple[Sample, ...]:
+        """Return the reads that the service, which rests at `index`, answers the same twice. Blocks."""
+        samples, until = [], time.monotonic() + limits.SAMPLE_SECONDS_MAX
+        for line, head in reversed((self._recent | self._untold).items()):
+            if self._is_ignored(head) or time.monotonic() > until:
+                continue
+            request = read_bytes(head, index, b"")
+            status, digest = self._ask(request, limits.SAMPLE_SECONDS_MAX)
+            if status == 200 and self._ask(request, limits.SAMPLE_SECONDS_MAX) == (status, digest):
+                samples.append(Sample(head, digest))
+            else:
+                self._recent.pop(line, None)  # it may hang the service, or end it
+        return tuple(samples)
+
+    def differing(self, snapshot: Snapshot) -> Difference | None:
+        """Return the first of a snapshot's reads that the service now gives another answer to. Blocks."""
+        for head, expected in snapshot.manifest.samples:
+            if not self._is_ignored(head):
+                status, digest = self._ask(read_bytes(head, snapshot.index, b""), limits.STATE_SILENCE_SECONDS_MAX)
+                if status not in _TURNED_AWAY and (status, digest) != (200, expected):
+                    return _place(head)
+        return None
+
+    def _is_ignored(self, head: bytes) -> bool:
+        return any(map(_place(head).is_within, self._ignored))
+
+    def _ask(self, request: bytes, seconds: float) -> tuple[int, bytes]:
+        """Return the status and a digest of the body; status 0 if there is no answer in time."""
+        until, body = time.monotonic() + seconds, b""
+        try:
+            with socket.create_connection(self._address, seconds) as connection:
+                connection.sendall(request)
+                with http.client.HTTPResponse(connection) as response:
+                    response.begin()
+                    while piece := response.read1(limits.SAMPLE_BODY_BYTES_MAX - len(body)):
+                        body += piece
+                        if time.monotonic() > until:
+                            raise TimeoutError
+        except (OSError, http.client.HTTPException):
+            return 0, b""
+        return response.status, _digest(body)
+
+
+def _keep(heads: dict[bytes, bytes], head: bytes) -> None:
+    if len(head) <= limits.SAMPLE_HEAD_BYTES_MAX:
+        line = head.partition(b"\r")[0]
+        heads.pop(line, None)
+        heads[line] = head
+        for oldest in [*heads][: -limits.SAMPLES_MAX]:
+            heads.pop(oldest, None)
+
+
+def _digest(body: bytes) -> bytes:
+    with contextlib.suppress(ValueError, RecursionError):  # a restore may bring an object's keys back in another order
+        body = json.dumps(json.loads(body), sort_keys=True).encode()
+    return chunk_hash(body)
+
+
+def _place(head: bytes) -> Difference:
+    """Name a read without its query, which may hold a secret."""
+    target = head.partition(b" HTTP/")[0].partition(b"?")[0]
+    return Difference(target.decode(errors="replace"), "its answer", "state that the snapshot leaves out")

@@ -1,0 +1,70 @@
+"""Which reads become samples, and when an answer counts as another one."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import msgspec
+import pytest
+from tests.replica.parts import Request, TinyService, http
+from tests.storage.made import CLUSTER, made
+
+from outlive import limits
+from outlive.replica.samples import Samples
+from outlive.storage.snapshots import SnapshotStore
+from outlive.types import Call
+
+
+class Pages(TinyService):
+    def __init__(self) -> None:
+        super().__init__()
+        self.answer = self.serve
+        self.page = http(b'{"a": 1, "b": 2}', 200)
+
+    async def serve(self, request: Request, writer: asyncio.StreamWriter) -> None:
+        if "/silent" not in request.line:
+            writer.write(http(random.randbytes(8), 200) if "/chance" in request.line else self.page)
+
+
+@pytest.fixture
+async def pages() -> AsyncIterator[Pages]:
+    pages = Pages()
+    await pages.start()
+    yield pages
+    await pages.stop()
+
+
+def get(target: str) -> Call:
+    return Call(b"GET", f"GET {target} HTTP/1.1\r\nHost: service\r\n".encode(), b"")
+
+
+def test_peers_are_told_once_of_the_newest_reads() -> None:
+    samples, calls = Samples("127.0.0.1:1"), [get(f"/{number}") for number in range(20)]
+    for call in (*calls, calls[-1], get("/" + "x" * limits.SAMPLE_HEAD_BYTES_MAX)):
+        samples.note(call)
+    assert samples.news() == tuple(call.head for call in calls[-limits.SAMPLES_MAX :])
+    assert samples.news() == ()
+
+
+async def test_only_steady_answers_become_samples(pages: Pages) -> None:
+    samples = Samples(pages.address, ["GET /metrics"])
+    samples.hear(get(target).head for target in ("/silent", "/chance", "/metrics?all", "/stock"))
+    assert [sample.head for sample in await asyncio.to_thread(samples.take, 1)] == [get("/stock").head]
+
+
+@pytest.mark.parametrize(
+    ("body", "status", "differs"),
+    [(b'{"b":2,"a":1}', 200, False), (b"expired", 401, False), (b'{"a": 1}', 200, True), (b"", 404, True)],
+)
+async def test_another_answer_is_named(
+    pages: Pages, tmp_path: Path, body: bytes, status: int, *, differs: bool
+) -> None:
+    samples, snapshot = Samples(pages.address), made(SnapshotStore(tmp_path, CLUSTER), 1)
+    samples.note(get("/stock?token=secret"))
+    snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=await asyncio.to_thread(samples.take, 1))
+    pages.page = http(body, status)
+    found = await asyncio.to_thread(samples.differing, snapshot)
+    assert (found and str(found)) == ("GET /stock, its answer" if differs else None)
