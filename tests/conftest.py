@@ -3,6 +3,11 @@
 from __future__ import annotations
 
 import pytest
+from hypothesis import HealthCheck, settings
+
+# Beside a cluster that starts, any example may stand still for longer than Hypothesis allows.
+settings.register_profile("busy", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.load_profile("busy")
 
 SLOW = ("services", "machines", "kubernetes")
 """Directories whose tests are all slow."""

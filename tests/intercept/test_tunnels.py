@@ -177,6 +177,7 @@ async def test_what_came_before_the_101_goes_to_the_tunnel_after_it(door: Door, 
 
 
 async def test_a_flood_before_the_101_waits_unread(door: Door, service: Service) -> None:
+    door.server.deadlines = Deadlines()
     service.may_answer.clear()
     client = await door.connect()
     flood = b"x" * (32 << 20)
@@ -317,6 +318,7 @@ async def test_a_client_that_reads_no_more_is_cut(door: Door, monkeypatch: pytes
 
 
 async def test_many_tunnels_side_by_side(door: Door) -> None:
+    door.server.deadlines = Deadlines()
     clients = [await open_tunnel(door) for _ in range(200)]
     assert tunnels(door) == 200
     await asyncio.gather(*(echoed(client, b"%d" % number * 1000) for number, client in enumerate(clients)))

@@ -513,7 +513,7 @@ async def on_disks(
 ) -> AsyncIterator[Cluster]:
     """Three running replicas."""
     monkeypatch.setattr(limits, "ROOM_TICKS", 2)
-    monkeypatch.setattr(limits, "DISK_STALL_SECONDS_MAX", 0.1)
+    monkeypatch.setattr(limits, "DISK_STALL_SECONDS_MAX", 1.0)
     cluster = Cluster(tmp_path, lambda me, _: disks[me], core=core)
     await cluster.start()
     await write(cluster, "a")

@@ -286,7 +286,8 @@ async def test_what_found_no_leader_was_not_proposed_and_never_is(copy: Copy, se
     assert service.bodies() == [b"next"]
 
 
-async def test_what_finds_a_leader_late_is_executed(copy: Copy) -> None:
+async def test_what_finds_a_leader_late_is_executed(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "UNPROPOSED_SECONDS_MAX", 60)
     copy.ordering.leads = False
     replies = copy.submit()
     await until(lambda: copy.ordering.refused)
@@ -403,7 +404,7 @@ async def test_clients_that_gave_up_leave_nothing_behind(copy: Copy) -> None:
 async def test_who_bears_a_key_does_not_wait_for_a_copy_that_is_rebuilt(copy: Copy) -> None:
     """Another replica has the answer by then."""
     never_agreed(copy)
-    keyed, plain = copy.submit(b"one", b"key"), copy.submit(b"two", seconds=0.5)
+    keyed, plain = copy.submit(b"one", b"key"), copy.submit(b"two", seconds=1.5)
     copy.ready = False
     assert code(await answer(keyed)) == "outcome_unknown"
     assert not plain

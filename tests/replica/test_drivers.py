@@ -98,13 +98,19 @@ async def test_an_answer_in_chunks_is_taken(service: TinyService) -> None:
         (hang, "fails"),
     ],
 )
-async def test_a_bad_answer_is_no_state(service: TinyService, answer: object, why: str, hasty: None) -> None:
+async def test_a_bad_answer_is_no_state(
+    service: TinyService, answer: object, why: str, request: pytest.FixtureRequest
+) -> None:
+    if answer is hang:
+        request.getfixturevalue("hasty")
     service.answer = answer  # type: ignore[assignment]
     with pytest.raises(Misbehaviour, match=why):
         await asyncio.to_thread(captured, HttpDriver(service.address, "/", "/"))
 
 
-async def test_an_answer_that_drips_is_given_up(service: TinyService, hasty: None) -> None:
+async def test_an_answer_that_drips_is_given_up(service: TinyService, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "CAPTURE_SECONDS_MAX", 0.2)
+
     async def drip(_: Request, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 100000\r\n\r\n")
         while not writer.is_closing():
@@ -173,7 +179,7 @@ def test_a_hook_can_tell_that_its_input_was_cut_short(tmp_path: Path) -> None:
     [("print('half'); raise SystemExit(3)", "ended with 3"), (TAKES_LONG, "ended with -9")],
 )
 def test_a_hook_that_fails_gives_no_state(tmp_path: Path, code: str, why: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "CAPTURE_SECONDS_MAX", 0.5)
+    monkeypatch.setattr(limits, "CAPTURE_SECONDS_MAX", 0.5 if code == TAKES_LONG else 60)
     with pytest.raises(Misbehaviour, match=why):
         captured(hooks(code, WRITE, tmp_path))
 

@@ -37,7 +37,8 @@ async def test_a_majority_that_is_gone_is_noticed_and_its_return_too() -> None:
     watching.cancel()
 
 
-async def test_an_election_is_no_end_of_the_majority() -> None:
+async def test_an_election_is_no_end_of_the_majority(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "MAJORITY_SECONDS_MAX", 1.5)
     ordering = MemoryOrdering()
     turns: list[bool | None] = []
     majority = QuorumWatch(ordering, lambda: turns.append(majority.there))

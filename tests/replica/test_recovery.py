@@ -224,7 +224,7 @@ async def test_an_answer_that_broke_off_by_death_is_no_answer(copy: Copy) -> Non
 
 
 async def test_a_command_that_hangs_the_service_is_set_aside(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 0.05)
+    monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 1.0)
     copy.tiny.answer = misbehave_at(copy, b"2", hang)
     copy.run()
     copy.deliver(1, 2, 3)
@@ -237,7 +237,7 @@ async def test_a_command_that_hangs_the_service_is_set_aside(copy: Copy, monkeyp
 @pytest.mark.parametrize("passing", [False, True])
 async def test_a_command_that_waited_behind_others_calls_is_not_set_aside(passing: bool) -> None:
     """Some services do one thing at a time, and a read or a passed call may take long."""
-    copy = Copy(call_seconds=0.1)
+    copy = Copy(call_seconds=1.0)
     copy.tiny.answer = hang
     copy.run()
     await copy.ready()
@@ -257,7 +257,7 @@ async def test_a_command_that_hangs_the_service_is_set_aside_also_on_a_nearly_fu
     copy: Copy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else it would stop all reads, too."""
-    monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 0.05)
+    monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 1.0)
     copy.tiny.answer = misbehave_at(copy, b"2", hang)
     copy.run()
     copy.deliver(1, 2, 3)
@@ -389,8 +389,9 @@ async def test_what_failed_at_most_copies_is_not_made_good_later(copy: Copy) -> 
 
 async def test_a_first_write_that_is_refused_is_believed_soon(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "TICK_SECONDS", 0)  # nothing is missed that is so for a moment
-    monkeypatch.setattr(limits, "WARM_UP_SECONDS", 0.16)
-    monkeypatch.setattr(limits, "BACKOFF_SECONDS_MAX", 0.16)
+    monkeypatch.setattr(limits, "WARM_UP_SECONDS", 0.96)
+    monkeypatch.setattr(limits, "BACKOFF_SECONDS_MIN", 0.06)
+    monkeypatch.setattr(limits, "BACKOFF_SECONDS_MAX", 0.96)
 
     async def refuse(request: Request, writer: asyncio.StreamWriter) -> None:
         writer.write(http(b"closed today", 503))

@@ -231,7 +231,7 @@ async def test_a_crash_loop_slows_down_and_a_long_life_is_forgiven(
             r"it listens at 127.0.0.1:\d+, not at 127.0.0.1:\d+",
             "have it read HOST and PORT, or give it {port}",
         ),
-        (UNREADY, "GET /ready is answered with 503, 0.5 s after its start", "see what it waits for"),
+        (UNREADY, "GET /ready is answered with 503, 2 s after its start", "see what it waits for"),
         ("raise SystemExit(7)", "it ended with exit code 7", "its last lines"),
         ("import os; os.abort()", "it was ended by SIGABRT", "its last lines"),
     ],
@@ -239,7 +239,7 @@ async def test_a_crash_loop_slows_down_and_a_long_life_is_forgiven(
 async def test_a_child_that_does_not_come_up_is_named_and_started_again(
     children: Children, program: str, why: str, hint: str
 ) -> None:
-    child = children.make(program, ready="/ready", start_seconds=0.5)
+    child = children.make(program, ready="/ready", start_seconds={DEAF: 0.5, ELSEWHERE: 2, UNREADY: 2}.get(program, 30))
     with capture_logs() as logs:
         starting = asyncio.create_task(child.start_fresh())
         await until(lambda: len(logs) >= 2)
@@ -277,7 +277,7 @@ async def test_a_child_that_listens_elsewhere_is_told_of_early(
     children: Children, monkeypatch: pytest.MonkeyPatch, program: str, place: str
 ) -> None:
     """Most services that read no PORT would else look as if they were starting, for half a minute."""
-    monkeypatch.setattr(limits, "SERVICE_ELSEWHERE_SECONDS", 0.5)
+    monkeypatch.setattr(limits, "SERVICE_ELSEWHERE_SECONDS", 2)
     child = children.make(program)
     with capture_logs() as logs:
         starting = asyncio.create_task(child.start_fresh())

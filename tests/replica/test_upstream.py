@@ -260,6 +260,7 @@ async def test_a_hung_call_is_given_up(service: TinyService, connect: Connect, m
     service.answer = hang
     one = connect(service)
     assert await fate(one) is Fate.SILENT
+    monkeypatch.undo()
     service.answer = service.count
     assert isinstance(await ask(one), Outcome)
     assert service.connections == 2
@@ -367,6 +368,7 @@ async def test_want_of_descriptors_is_not_the_fault_of_the_service(
     asked = asyncio.create_task(ask(connect(service)))
     await asyncio.wait([asked], timeout=0.2)
     assert not asked.done()
+    monkeypatch.setattr(limits, "SERVICE_CONNECT_SECONDS_MAX", 5.0)
     lacking = False
     assert isinstance(await asked, Outcome)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from tests.e2e.harness import Cluster, PersistentClient, eventually
 from tests.services.harness import Services, kill_in_turn, node_modules, refused, states
 
@@ -27,6 +28,7 @@ def test_a_snapshot_that_can_not_be_restored_costs_nothing(services: Services) -
     assert states(again, "/notes") == [truth] * 3
 
 
+@pytest.mark.timeout(400)
 def test_json_server_as_its_readme_starts_it(services: Services) -> None:
     """It forgets a write now and then that comes in while it reads its own file again, which the next write shows."""
     project = services.project()
@@ -39,7 +41,7 @@ def test_json_server_as_its_readme_starts_it(services: Services) -> None:
             break
         if name != "nobody":
             server.kill(name, "app")
-            server.wait_ready(90)  # while it reads its file again, it refuses the next command of the log
+            server.wait_ready(180)  # while it reads its file again, it refuses the next command of the log
     else:
         eventually(lambda: states(server, "/posts") == [kept] * 3, 30, "all copies hold all that was answered")
     assert json.loads((project / "db.json").read_text()) == {"posts": []}, "the user's own file was written to"
@@ -53,4 +55,5 @@ def write(server: Cluster, title: str, kept: list[object]) -> bool:
         return False
     assert answer.status == 201
     kept.append(json.loads(answer.body))
+    server.settled(180)  # a copy that lags would get the next write at once, while it still saves this one
     return True

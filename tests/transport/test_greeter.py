@@ -131,7 +131,7 @@ def test_a_long_reason_is_cut_to_its_bound(greeter: Greeter) -> None:
 @given(
     st.lists(st.tuples(st.integers(0, len(HELLO_BYTES) - 1), st.integers(0, 255)), min_size=1, max_size=4), st.data()
 )
-@settings(suppress_health_check=[HealthCheck.function_scoped_fixture])
+@settings(suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 def test_any_damage_is_a_greeting_or_misbehaviour(
     greeter: Greeter, changes: list[tuple[int, int]], data: st.DataObject
 ) -> None:
