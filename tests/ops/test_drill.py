@@ -25,7 +25,7 @@ from outlive.ops import drill
 from outlive.replica.difference import Difference
 from outlive.replica.drill import WORK
 from outlive.replica.drivers import DirectoryDriver
-from outlive.replica.stand_in import INCOMPLETE, Report
+from outlive.replica.stand_in import INCOMPLETE, DrillReport
 from outlive.storage.snapshots import SnapshotStore
 from outlive.strict_toml import dump
 
@@ -113,7 +113,7 @@ async def test_a_drill_by_a_process_of_its_own(tmp_path: Path) -> None:
         file.parent.mkdir()
         file.touch()
     found = await drill.perform(living, given(living))
-    assert found == Report("parted", difference=Difference("/3/text", "", INCOMPLETE))
+    assert found == DrillReport("parted", difference=Difference("/3/text", "", INCOMPLETE))
     assert all(file.exists() for file in own), "the living copy works there"
     assert family() == []
 
@@ -124,7 +124,7 @@ async def test_a_database_that_lives_on_is_equal_to_one_that_was_put_back(tmp_pa
     home = Path(living.data_dir) / "drill"
     live(tmp_path / "app", SnapshotStore(home / WORK, living.cluster))
     lay_out_log(home)
-    assert await drill.perform(living, home) == Report("passed")
+    assert await drill.perform(living, home) == DrillReport("passed")
 
 
 def live(state_dir: Path, store: SnapshotStore) -> None:

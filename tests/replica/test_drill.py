@@ -15,13 +15,13 @@ from outlive import limits
 from outlive.errors import NetworkRefused
 from outlive.replica.difference import IDS, Difference
 from outlive.replica.drill import WORK, Drill, Parted, Stage, copied_log
-from outlive.replica.stand_in import Report
+from outlive.replica.stand_in import DrillReport
 from outlive.replica.trimming import Trimmer
 from outlive.storage.snapshots import SnapshotStore
 from outlive.types import Batch
 
 DISTANCE = 30
-PARTED = Report("parted", difference=Difference("/notes/3", "row 1", IDS))
+PARTED = DrillReport("parted", difference=Difference("/notes/3", "row 1", IDS))
 
 
 @pytest.fixture(autouse=True)
@@ -37,7 +37,7 @@ class Drilling:
     def __init__(self, number: int, directory: Path, mesh: Mesh, log: list[Batch]) -> None:
         self.copy = Copy(number, directory / "snapshots", mesh, log, entries=DISTANCE)
         self.home = directory / "drill"
-        self.report: Report | Exception = Report("passed")
+        self.report: DrillReport | Exception = DrillReport("passed")
         self.seen: list[tuple[list[int], int, int]] = []
         """Of each drill: the indices of its snapshots, and the first and the last of the log it was given."""
         self.parted: list[Parted] = []
@@ -50,7 +50,7 @@ class Drilling:
         copy.run()
         self._running = [asyncio.create_task(part.run()) for part in (self.drill, trimmer)]
 
-    async def perform(self) -> Report:
+    async def perform(self) -> DrillReport:
         log = copied_log(self.home / WORK)
         held = [snapshot.index for snapshot in SnapshotStore(self.home / WORK, "test").held]
         self.seen.append((held, log[0].first_index, log[-1].first_index))
@@ -155,8 +155,8 @@ async def test_the_next_comes_some_checkpoints_later_and_the_log_waits_for_it(al
     await until(lambda: alone.begins()[0] > 30)
 
 
-@pytest.mark.parametrize("report", [Report("failed", "PUT /snapshot is answered with 413"), PARTED])
-async def test_a_drill_that_ends_badly_is_told_once_and_keeps_the_log(alone: Cluster, report: Report) -> None:
+@pytest.mark.parametrize("report", [DrillReport("failed", "PUT /snapshot is answered with 413"), PARTED])
+async def test_a_drill_that_ends_badly_is_told_once_and_keeps_the_log(alone: Cluster, report: DrillReport) -> None:
     (one,) = alone.members
     one.report = report
     with capture_logs() as logs:
@@ -168,7 +168,7 @@ async def test_a_drill_that_ends_badly_is_told_once_and_keeps_the_log(alone: Clu
     assert told["event"].endswith("the log is kept")
     assert told["why"] == (report.why or "/notes/3, row 1; the likely cause: random ids")
     assert (one.drill.statistics().result, alone.begins()) == (report.result, [0])
-    one.report = Report("passed")
+    one.report = DrillReport("passed")
     await alone.goes_on((limits.DRILL_CHECKPOINTS + 1) * DISTANCE)
     await until(lambda: alone.begins()[0] > 0)
 
@@ -196,6 +196,6 @@ async def test_a_drill_that_can_not_take_place_now_does_so_later(alone: Cluster,
     await alone.goes_on(2 * DISTANCE)
     await until(lambda: one.seen)
     assert not one.drill.ended_badly
-    one.report = Report("passed")
+    one.report = DrillReport("passed")
     await alone.goes_on(2 * DISTANCE)
     await until(lambda: alone.begins()[0] > 0)

@@ -170,7 +170,7 @@ async def test_a_copy_that_began_with_an_answered_command_undoes_it_as_the_other
         three.answer(me, 1)
     three.start(THREE, 1)
     dropped: list[tuple[Index, Index]] = []
-    three.views[THREE].rulings.on_parted = lambda first, last: dropped.append((first, last))
+    three.views[THREE].rulings.on_snapshots_invalid = lambda first, last: dropped.append((first, last))
     three.views[ONE].rulings.tell(SetAside(1))
     await until(lambda: all(three.troubles.values()))
     assert dropped == [(1, len(three.log))]

@@ -22,7 +22,7 @@ from outlive.replica.drivers import HttpDriver, StateDriver
 from outlive.replica.notes import SetAside, note_command
 from outlive.replica.service import Prepare
 from outlive.replica.sessions import SessionTable
-from outlive.replica.stand_in import INCOMPLETE, Report, StandIn, carry_out
+from outlive.replica.stand_in import INCOMPLETE, DrillReport, StandIn, carry_out
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Outcome
 
@@ -84,7 +84,7 @@ class Drilled:
         sessions = self.sessions if slot == END else []
         return made(self.store, slot, json.dumps({"notes": notes} | self.more(notes)).encode(), sessions)
 
-    async def report(self, end: list[Any], *ignored: str) -> Report:
+    async def report(self, end: list[Any], *ignored: str) -> DrillReport:
         work = self.work / str(len(self.process.lives))
         self.store = SnapshotStore(work / "given", CLUSTER)
         stand_in = StandIn(work, self.process, self.driver, self.service.address, HttpLimits(), "volatile", 1, ignored)
@@ -101,7 +101,7 @@ def drilled(tmp_path: Path) -> Drilled:
 
 
 async def test_an_honest_service_passes_after_two_starts(drilled: Drilled) -> None:
-    assert await drilled.report(ALL) == Report("passed")
+    assert await drilled.report(ALL) == DrillReport("passed")
     assert drilled.process.lives == [[], [b"%d" % number for number in ALL[START:]]]
 
 
@@ -114,7 +114,7 @@ async def test_a_command_that_is_set_aside_behind_the_end_is_passed_over(drilled
     drilled.service.answer = hang_at_10
     word = note_command(SetAside(10), b"n" * 16, 0, 0)
     drilled.ordering.log += [batch_of(command(END + 1)), batch_of(word), batch_of(command(END + 2))]
-    assert await drilled.report([number for number in ALL if number != 10]) == Report("passed")
+    assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
     assert drilled.process.lives[-1][-1] == b"%d" % END, "it stands still where the later snapshot was taken"
 
 
@@ -133,7 +133,7 @@ async def test_what_failed_at_living_copies_for_a_moment_is_left_out(drilled: Dr
     for number in (10, 11):
         sessions.store(number, command(number), Outcome(500, b"", b"busy"))
     drilled.sessions = list(sessions.dump())
-    assert await drilled.report([number for number in ALL if number != 10]) == Report("passed")
+    assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
 
 
 async def test_a_service_that_is_killed_once_goes_on(drilled: Drilled, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -147,12 +147,12 @@ async def test_a_service_that_is_killed_once_goes_on(drilled: Drilled, monkeypat
             await drilled.service.serve(request, writer)
 
     drilled.service.answer = killed_at_10
-    assert await drilled.report(ALL) == Report("passed")
+    assert await drilled.report(ALL) == DrillReport("passed")
 
 
 async def test_a_service_that_does_not_take_its_state_fails(drilled: Drilled) -> None:
     drilled.service.status = 413
-    assert await drilled.report(ALL) == Report("failed", "PUT /snapshot is answered with 413")
+    assert await drilled.report(ALL) == DrillReport("failed", "PUT /snapshot is answered with 413")
 
 
 @pytest.mark.parametrize("what", ["count", "last"])
@@ -188,7 +188,7 @@ async def test_what_is_new_after_each_restore_fails_until_it_is_ignored(
     drilled.service.given = lambda: {"notes": drilled.service.notes, "given": drawn()}
     found = await drilled.report(ALL)
     assert (found.result, found.why.endswith("add --snapshot-ignore /given)")) == ("failed", True)
-    assert await drilled.report(ALL, "/given") == Report("passed")
+    assert await drilled.report(ALL, "/given") == DrillReport("passed")
 
 
 async def test_a_time_that_is_forgotten_fails(drilled: Drilled) -> None:
@@ -200,14 +200,14 @@ async def test_a_time_that_is_forgotten_fails(drilled: Drilled) -> None:
 async def test_chance_in_the_state_is_found_by_its_place(drilled: Drilled) -> None:
     drilled.service.note = lambda body: {"text": int(body), "luck": random.random()}
     end = [*ALL[:START], *({"text": number, "luck": random.random()} for number in ALL[START:])]
-    assert await drilled.report(end) == Report("parted", difference=Difference("/notes/3/luck", "", CHANCE))
+    assert await drilled.report(end) == DrillReport("parted", difference=Difference("/notes/3/luck", "", CHANCE))
 
 
 async def test_what_the_snapshot_leaves_out_is_told_from_chance(drilled: Drilled) -> None:
     """The living copy numbers its notes by a counter that no snapshot holds: each fresh one begins again."""
     drilled.service.note = lambda body: len(drilled.service.bodies())
     found = await drilled.report(ALL)
-    assert found == Report("parted", difference=Difference("/notes/3", "", INCOMPLETE))
+    assert found == DrillReport("parted", difference=Difference("/notes/3", "", INCOMPLETE))
 
 
 async def test_another_order_fails_until_it_is_ignored_and_stops_no_writes(drilled: Drilled) -> None:
@@ -215,7 +215,7 @@ async def test_another_order_fails_until_it_is_ignored_and_stops_no_writes(drill
     drilled.service.given = lambda: {"notes": sorted(drilled.service.notes)}
     order = "/notes, the order of its items"
     assert (await drilled.report([*reversed(ALL)])).result == "failed"
-    assert await drilled.report([*reversed(ALL)], order) == Report("passed")
+    assert await drilled.report([*reversed(ALL)], order) == DrillReport("passed")
     assert (await drilled.report([*reversed(ALL[1:])], order)).result == "parted"
 
 
@@ -227,13 +227,15 @@ async def test_chance_is_found_beside_what_is_ignored(drilled: Drilled) -> None:
 
 
 async def test_a_stand_in_that_hangs_is_given_up(drilled: Drilled, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "DRILL_SILENCE_SECONDS_MAX", 0.3)
-
     async def hang_at_10(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"10":
+            monkeypatch.setattr(limits, "DRILL_SILENCE_SECONDS_MAX", 0.3)
         await (hang if request.body == b"10" else drilled.service.serve)(request, writer)
 
     drilled.service.answer = hang_at_10
-    assert await drilled.report(ALL) == Report("failed", "a second copy of the service gets no further than index 9")
+    assert await drilled.report(ALL) == DrillReport(
+        "failed", "a second copy of the service gets no further than index 9"
+    )
 
 
 async def test_a_service_that_does_not_start_there_is_given_up(
@@ -247,7 +249,7 @@ async def test_a_service_that_does_not_start_there_is_given_up(
 
     monkeypatch.setattr(drilled.process, "start_fresh", never)
     found = await drilled.report(ALL)
-    assert found == Report("failed", f"a second copy of the service does not come up at {drilled.service.address}")
+    assert found == DrillReport("failed", f"a second copy of the service does not come up at {drilled.service.address}")
 
 
 async def test_a_driver_that_reaches_the_living_copy_restores_nothing(drilled: Drilled) -> None:
@@ -266,4 +268,4 @@ async def test_a_damaged_snapshot_fails(drilled: Drilled) -> None:
     stand_in = StandIn(drilled.work, drilled.process, drilled.driver, drilled.service.address, HttpLimits(), "volatile")
     start, end = drilled.snapshot(START, [1, 2, 3]), drilled.snapshot(END, ALL)
     start.path.write_bytes(b"x" + start.path.read_bytes()[1:])
-    assert await carry_out(stand_in, start, end, drilled.log()) == Report("failed", "the snapshot can't be read")
+    assert await carry_out(stand_in, start, end, drilled.log()) == DrillReport("failed", "the snapshot can't be read")

@@ -60,6 +60,7 @@ State = Annotated[
     Literal["volatile", "contract", "directory"] | None,
     setting("state", "Where the service keeps its state.", "Storage", "--state"),
 ]
+Files = Annotated[str | None, setting("files", "Replicate this directory, not requests.", "Storage", "--files")]
 Snapshot = Annotated[
     Literal["none", "http", "directory", "command"] | None,
     setting("snapshot.driver", "How to take snapshots of the service.", "Storage", "--snapshot"),
@@ -158,9 +159,7 @@ def run(
     consensus: Consensus = None,
     storage: Storage = None,
     state: State = None,
-    files: Annotated[
-        str | None, setting("files", "Replicate this directory, not requests.", "Storage", "--files")
-    ] = None,
+    files: Files = None,
     protocol: Annotated[
         Literal["http", "tcp"] | None, setting("protocol", "Protocol that clients speak.", "Storage", "--protocol")
     ] = None,

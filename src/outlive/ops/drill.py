@@ -23,7 +23,7 @@ from outlive.config import SidecarConfig
 from outlive.ops import ports
 from outlive.ops.procs import HOME, die_with_parent, give_way
 from outlive.replica.drill import Stage
-from outlive.replica.stand_in import Report
+from outlive.replica.stand_in import DrillReport
 from outlive.strict_toml import dump
 
 SETTINGS, REPORT = "stand-in.toml", "report.json"
@@ -49,7 +49,7 @@ def stage(config: SidecarConfig, name: str) -> Stage | None:
     return None if why_not(config) else Stage(home, lambda: perform(config, home))
 
 
-async def perform(config: SidecarConfig, home: Path) -> Report:
+async def perform(config: SidecarConfig, home: Path) -> DrillReport:
     """Have a process carry out the drill in `home`. Raises ChildProcessError if that is killed."""
     (home / SETTINGS).write_text(dump(stand_in_config(config, home)))
     output = home.with_suffix(".log")
@@ -79,8 +79,8 @@ async def perform(config: SidecarConfig, home: Path) -> Report:
         name = signal.Signals(-code).name
         raise ChildProcessError(f"its process was ended by {name}, as by `outlive kill`, or where memory runs out")
     if code:
-        return Report("failed", f"the process of the drill ended with exit code {code}")
-    return msgspec.json.decode((home / REPORT).read_bytes(), type=Report)
+        return DrillReport("failed", f"the process of the drill ended with exit code {code}")
+    return msgspec.json.decode((home / REPORT).read_bytes(), type=DrillReport)
 
 
 async def _end(child: asyncio.subprocess.Process) -> None:

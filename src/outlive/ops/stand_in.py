@@ -21,7 +21,7 @@ from outlive.ops.drill import REPORT, SETTINGS
 from outlive.ops.procs import show_home
 from outlive.replica.drill import WORK, copied_log
 from outlive.replica.read_back import GIVEN_BACK
-from outlive.replica.stand_in import Report, StandIn, carry_out, not_taken_back
+from outlive.replica.stand_in import DrillReport, StandIn, carry_out, not_taken_back
 from outlive.storage.snapshots import SnapshotStore
 
 PATIENCE = ("SERVICE_CALL_SECONDS_MAX", "CAPTURE_SECONDS_MAX", "STATE_SILENCE_SECONDS_MAX")
@@ -40,7 +40,7 @@ def main(home: Path) -> None:
     (home / REPORT).write_bytes(msgspec.json.encode(report))
 
 
-async def _carried_out(config: SidecarConfig, work: Path) -> Report:
+async def _carried_out(config: SidecarConfig, work: Path) -> DrillReport:
     task = asyncio.current_task()
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
@@ -52,7 +52,7 @@ async def _carried_out(config: SidecarConfig, work: Path) -> Report:
     given = SnapshotStore(work, config.cluster).held
     if back := SnapshotStore(work / GIVEN_BACK, config.cluster).held:
         lost = stand_in.between(given[0], back[0])
-        return not_taken_back(lost) if lost else Report("passed")
+        return not_taken_back(lost) if lost else DrillReport("passed")
     end, start = given
     return await carry_out(stand_in, start, end, copied_log(work))
 

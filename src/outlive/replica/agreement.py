@@ -134,7 +134,7 @@ class Agreement:
         """Commands that failed at most copies, and that this one would do now: they are not executed again."""
         self._looking_on: tuple[WrongAnswer, Index] | None = None
         """The first of them that the service has done, as it stands, and up to where others are looked for."""
-        self.left_out: frozenset[Index] = frozenset()
+        self.drill_skips: frozenset[Index] = frozenset()
         """Commands that a drill does not execute: living copies may have left them out so."""
         self._differs_at: Index = 0
         """The first index at which the service, as it stands, is known to have answered otherwise; 0 if there is none.
@@ -224,7 +224,7 @@ class Agreement:
 
     def failure(self, index: Index) -> bytes:
         """Return the digest of a refusal that is not to be made good; nothing if the command is to be executed."""
-        if index in self.left_out:
+        if index in self.drill_skips:
             return SAID_503
         answer = self._ledger.get(index)
         return answer if index in self._failed and has_failed(answer) else b""

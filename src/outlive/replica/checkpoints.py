@@ -174,8 +174,9 @@ class Checkpoints:
                 await asyncio.to_thread(writer.abandon)
                 return None
             manifest = Manifest(self._cluster, self._driver.name, facts, service, chunks, self.version, samples)
+            drops = self._store.drops
             snapshot = await asyncio.to_thread(writer.commit, manifest)
-            if self._halted:  # by now: those that were there have been dropped already
+            if self._halted or drops != self._store.drops:  # those that were there have been dropped already
                 self._store.drop(snapshot.index, snapshot.index)
                 return None
             return snapshot

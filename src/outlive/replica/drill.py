@@ -5,7 +5,7 @@ compares the two states. The later one is a peer's if there is a peer: then it a
 equal. It takes place in a process of its own; here is decided when, and what follows:
 
     passed    the log may be trimmed up to that snapshot, at every replica: peers are told
-    failed    nothing is trimmed any more, and the operator is told why; tried again some checkpoints later
+    failed    nothing more is trimmed until one passes, and the operator is told why
     parted    the same, and `on_parted` is told: equal commands led to another state
 
 Which replica it falls to follows from the last snapshot that is proven, so that they take turns without a word. Where
@@ -28,7 +28,7 @@ from outlive import limits
 from outlive.durable import remove_tree
 from outlive.errors import Misuse
 from outlive.ordering import Delivered, Ordering
-from outlive.replica.stand_in import Report
+from outlive.replica.stand_in import DrillReport
 from outlive.replica.transfer import Transfer
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Index, ReplicaId, Slot
@@ -58,7 +58,7 @@ class Stage(NamedTuple):
     """Where drills take place: `perform` has one carried out with what lies in `home`, beside the living copy."""
 
     home: Path
-    perform: Callable[[], Awaitable[Report]]
+    perform: Callable[[], Awaitable[DrillReport]]
 
 
 class DrillStatistics(NamedTuple):
@@ -195,7 +195,7 @@ class Drill:
             after = part[-1].point
         return True
 
-    def _judge(self, report: Report, start: Snapshot, end: Snapshot) -> None:
+    def _judge(self, report: DrillReport, start: Snapshot, end: Snapshot) -> None:
         before, self._tried = self._statistics.result, start.slot
         parted = report.difference if report.result == "parted" else None
         why = report.why if parted is None else f"{parted}; the likely cause: {parted.cause}"
@@ -207,8 +207,7 @@ class Drill:
         elif before != report.result:
             log.error(_TOLD[report.result], **facts, hint=_HINTS[report.result])
         if parted is not None:
-            proven = (snapshot.index for snapshot in self._store.held if snapshot.slot <= self._store.proven)
-            self.on_parted(Parted(start.index + 1, end.index, str(parted), parted.cause, next(proven, 0)))
+            self.on_parted(Parted(start.index + 1, end.index, str(parted), parted.cause, self._store.proven_index))
 
 
 _TOLD = {

@@ -21,7 +21,7 @@ from outlive.replica.drill import WORK, Stage
 from outlive.replica.drivers import PiecesReader, StateDriver
 from outlive.replica.restore import Doubt
 from outlive.replica.samples import Samples
-from outlive.replica.stand_in import Report, not_taken_back, take_state
+from outlive.replica.stand_in import DrillReport, not_taken_back, take_state
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 
 GIVEN_BACK = "given-back"
@@ -41,7 +41,7 @@ class ReadBack(NamedTuple):
         self.samples.hear(sample.head for sample in snapshot.manifest.samples)  # or the next one would have none
         try:
             same = await asyncio.to_thread(_has_same_bytes, self.driver, snapshot)
-            report = Report("passed") if same else await _compare(self.driver, self.stage, snapshot)
+            report = DrillReport("passed") if same else await _compare(self.driver, self.stage, snapshot)
         except (OutliveError, OSError) as error:
             return Doubt(f"its state can't be read back: {error}", certain=False)
         if report.result != "passed":
@@ -69,7 +69,7 @@ def _has_same_bytes(driver: StateDriver, snapshot: Snapshot) -> bool:
     return expected.equal and not expected.rest.read(1)
 
 
-async def _compare(driver: StateDriver, stage: Stage, snapshot: Snapshot) -> Report:
+async def _compare(driver: StateDriver, stage: Stage, snapshot: Snapshot) -> DrillReport:
     try:
         await asyncio.to_thread(_lay_out, driver, stage.home / WORK, snapshot)
         return await stage.perform()

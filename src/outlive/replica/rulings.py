@@ -72,7 +72,7 @@ class Rulings:
     """What the log says about commands that can't be executed, and this replica's part in it.
 
     `file` keeps its reports. `on_ruled` is told of each command that is set aside, `on_unrepeatable` between which ones
-    nobody is held to the agreed answers any more, and whether what they did may be lost, `on_parted` between which ones
+    nobody is held to the agreed answers any more, and whether what they did may be lost, `on_snapshots_invalid` between which ones
     each copy's snapshots are its own, `on_retrial` from and up to where all copies execute the log anew, and `on_news`
     that a command which is held may be decided by now.
     """
@@ -89,7 +89,7 @@ class Rulings:
         self.on_ruled: Callable[[Index], None] = lambda index: None
         self.on_unrepeatable: Callable[[Index, Index, bool], None] = lambda first, last, lost: None
         self.on_news: Callable[[], None] = lambda: None
-        self.on_parted: Callable[[Index, Index], None] = lambda first, last: None
+        self.on_snapshots_invalid: Callable[[Index, Index], None] = lambda first, last: None
         self.on_retrial: Callable[[Index, Index], None] = lambda first, last: None
         self.undecided: Index = 0
         """A command that only an operator can decide about; 0 if there is none."""
@@ -288,7 +288,7 @@ class Rulings:
                 self.report(note.index, note.cause)
         elif isinstance(note, SetAside):
             if self.of(note.index) is None and note.index not in {*self._inherited, *self._dealt_with}:
-                self.on_parted(note.index, at)  # if it was answered, snapshots since then hold it,
+                self.on_snapshots_invalid(note.index, at)  # if it was answered, snapshots since then hold it,
                 self.on_unrepeatable(note.index, at, True)  # and later answers may rest on it
                 if note.index <= self._ahead.trimmed:
                     log.error("a command can't be undone here: the log begins after it", index=note.index, hint=REPLACE)
@@ -315,7 +315,7 @@ class Rulings:
             return
         self.halts.begin(at + 1, Ruling(note.index, "differs", note.differing, note.since))
         if note.equal_until != FOR_EVER:
-            self.on_parted(note.equal_until + 1, at)
+            self.on_snapshots_invalid(note.equal_until + 1, at)
         unable = [one.index for one in self.unable.values() if one.replica in voters.voters and not one.undone]
         if len(voters.voters) - len(unable) < voters.majority:
             self.on_unrepeatable(min(unable), at, False)

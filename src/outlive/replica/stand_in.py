@@ -49,7 +49,7 @@ ALONE = ReplicaId(0)
 INCOMPLETE = "state that the snapshot leaves out, or copies that had parted before"
 
 
-class Report(msgspec.Struct, frozen=True):
+class DrillReport(msgspec.Struct, frozen=True):
     """What a drill found: the snapshot can be used, or can't, or equal commands led to another state."""
 
     result: Literal["passed", "failed", "parted"]
@@ -198,7 +198,7 @@ class StandIn:
         pool = Upstream(self._address, self._http, 1)
         options = MajorityOptions(wait=False, first_life=True)
         majority = Majority(ALONE, past, Nobody(), room / "answers", lambda: facts.time_ms, lambda: b"", options)
-        majority.agreement.left_out = left_out
+        majority.agreement.drill_skips = left_out
         applier = Applier(past, lane, majority, self._depth, facts.membership)
         end = (until or start).index
         applier.due = lambda before, after: before.commands < end <= after.commands  # there it stands still, for good
@@ -249,16 +249,16 @@ async def _nobody(slot: Slot) -> None:
     raise Misbehaviour("the snapshot can't be read")
 
 
-async def carry_out(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered]) -> Report:
+async def carry_out(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered]) -> DrillReport:
     """Have the stand-in begin with `start`, execute `log` up to `end`, and hold its state beside the one in there."""
     try:
         await asyncio.to_thread(stand_in.find_nothing)
         return await _compared(stand_in, start, end, log)
     except (OutliveError, OSError) as error:
-        return Report("failed", str(error))
+        return DrillReport("failed", str(error))
 
 
-async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered]) -> Report:
+async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered]) -> DrillReport:
     if lost := stand_in.between(start, await stand_in.carry_on(start)):
         return not_taken_back(lost)
     misread = stand_in.misread
@@ -268,15 +268,15 @@ async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequ
     made_good = SessionTable.load(end.sessions()).failed() - stand_in.failed if parted else None
     if not parted or (made_good and not stand_in.between(await stand_in.carry_on(start, log, end, made_good), end)):
         misread = misread or stand_in.misread
-        return not_taken_back(misread) if misread else Report("passed")
+        return not_taken_back(misread) if misread else DrillReport("passed")
     for state in (end, there):  # it may be the export that differs, which is no reason to refuse writes
         if lost := stand_in.between(state, await stand_in.carry_on(state)):
             return not_taken_back(lost)
     by_chance = stand_in.between(there, await stand_in.carry_on(start, log, end))
-    return Report("parted", difference=by_chance or msgspec.structs.replace(parted, cause=INCOMPLETE))
+    return DrillReport("parted", difference=by_chance or msgspec.structs.replace(parted, cause=INCOMPLETE))
 
 
-def not_taken_back(lost: Difference) -> Report:
+def not_taken_back(lost: Difference) -> DrillReport:
     """Return the report on a service that gives out another state than it was given."""
     flag = f"--snapshot-ignore {shlex.quote(lost.pattern)}"
-    return Report("failed", f"a start from a snapshot changes {lost} (if that means nothing, add {flag})", lost)
+    return DrillReport("failed", f"a start from a snapshot changes {lost} (if that means nothing, add {flag})", lost)

@@ -149,7 +149,7 @@ class Copy:
         """Build the parts that take, fetch, try and restore snapshots; return what trims the log behind them."""
         ordering, majority, applier = self._ordering, self.majority, self.applier
         store, driver, schedule, drills, read_back = saving
-        majority.rulings.on_parted = functools.partial(self._drop_snapshots, store)
+        majority.rulings.on_snapshots_invalid = functools.partial(self._drop_snapshots, store)
         majority.on_retrial = functools.partial(self._drop_unproven, store)
         channel = MeshChannel(mesh, Channel.STATE)
         self.transfer = transfer = Transfer(channel, store, ordering, lambda: applier.applied, world.rng)
@@ -188,8 +188,7 @@ class Copy:
 
     def _drop_unproven(self, store: SnapshotStore, last: Index) -> None:
         """Use none of the snapshots up to `last` again that hold what only this copy may."""
-        proven = next((snapshot.index for snapshot in store.held if snapshot.slot <= store.proven), 0)
-        self._drop_snapshots(store, proven + 1, last)
+        self._drop_snapshots(store, store.proven_index + 1, last)
 
     def _keep_single_use(self) -> None:
         """Remember how the service treats connections: the next start would learn it by another rebuild."""

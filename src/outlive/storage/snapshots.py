@@ -345,6 +345,8 @@ class SnapshotStore:
         """A drill has started a service from the snapshot of this slot. Where there are none, all are trusted."""
         self.doubted: frozenset[bytes] = frozenset()
         """Manifest hashes of those that the service did not take back."""
+        self.drops = 0
+        """How often some were dropped. One that was being written meanwhile has escaped that."""
         self._pins: dict[bytes, float] = {}
         """Manifest hash -> when a peer last asked for it."""
         self._numbers = itertools.count()
@@ -360,6 +362,11 @@ class SnapshotStore:
     def held(self) -> tuple[Snapshot, ...]:
         """The snapshots to be used, newest first; their manifests were verified, their chunks may not have been."""
         return tuple(snapshot for snapshot in self._held if snapshot.hash not in self.doubted)
+
+    @property
+    def proven_index(self) -> Index:
+        """Of the newest snapshot here that is proven; 0 if there is none."""
+        return next((snapshot.index for snapshot in self.held if snapshot.slot <= self.proven), 0)
 
     def newest_sound(self) -> Snapshot | None:
         """Return the newest snapshot after all of it was verified; damaged ones are set aside."""
@@ -499,6 +506,7 @@ class SnapshotStore:
 
     def drop(self, first: Index, last: Index) -> None:
         """Never use the snapshots from `first` to `last` again: what they hold was undone, or differs among copies."""
+        self.drops += 1
         for snapshot in self._held:
             if first <= snapshot.index <= last:
                 self.quarantine(snapshot, "what it holds is not the same everywhere, or undone")
