@@ -149,11 +149,17 @@ def test_what_only_a_read_shows_keeps_the_log_and_outlives_a_restart(clusters: C
     with Client(noted.cluster.urls()[0]) as client:
         assert client.ask("GET", "/last").status == 200
         until = time.monotonic() + 3 * limits.SNAPSHOT_TELL_SECONDS
-        eventually(lambda: time.monotonic() > until, 10, "the others were told")
-    found = noted.until(lambda found: bool(drilled(found, "failed")), "a drill has failed")
-    assert "changes GET /last, its answer" in drilled(found, "failed")[0]["snapshots"]["drill"]["why"]
+        eventually(lambda: time.monotonic() > until, 10, "the others have had three chances to hear of it")
+        found = noted.until(lambda found: all(one["log_kept"] for one in found), "all know that a drill has failed")
+        assert "changes GET /last, its answer" in drilled(found, "failed")[0]["snapshots"]["drill"]["why"]
+    with Client(noted.cluster.urls()[0]) as client:
+        for number in range(limits.SAMPLES_MAX):  # later snapshots get other samples, which they pass
+            assert client.ask("GET", f"/notes?{number}").status == 200
+    later = noted.count + 120
+    found = noted.until(lambda found: any(one["snapshots"]["drill"]["restored"] > later for one in found), "one more")
+    assert not drilled(found, "passed")
     noted.cluster.kill_everything()
     noted.cluster = clusters.start(NOTES, *SNAPSHOTS)
     assert noted.are_all_there()
-    assert all(one["log_kept"] for one in statuses(noted.cluster)), "each has refused its snapshots"
+    assert all(one["log_kept"] for one in statuses(noted.cluster))
     assert [json.loads(answer.body) for answer in noted.cluster.ask_apps("/last")] == [{"text": TEXT.decode()}] * 3

@@ -20,6 +20,7 @@ from outlive.replica.apply import Applied, Mark
 from outlive.replica.checkpoints import Schedule
 from outlive.replica.drivers import Sink
 from outlive.replica.sessions import SessionTable
+from outlive.storage.snapshots import Snapshot
 from outlive.types import Batch, Membership, ReplicaId, founding
 
 FAR = 1 << 60
@@ -299,3 +300,20 @@ async def test_the_state_of_a_service_that_has_replaced_itself_is_thrown_away(ga
     await gated.ready(15)
     await until(lambda: not gated.checkpoints.under_way)
     assert not gated.store.held
+
+
+async def test_one_that_is_committed_while_others_are_dropped_goes_too(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    adopt = copy.store.adopt
+
+    def too_late(snapshot: Snapshot) -> None:
+        copy.store.drop(5, 15)
+        adopt(snapshot)
+
+    monkeypatch.setattr(copy.store, "adopt", too_late)
+    copy.run()
+    copy.deliver(*range(1, 16))
+    await copy.ready(15)
+    await until(lambda: not copy.checkpoints.under_way)
+    assert not copy.store.held

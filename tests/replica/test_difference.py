@@ -80,7 +80,9 @@ def test_equal_values_may_come_in_other_bytes(pair: Pair) -> None:
         ([1, 2], [1], [WHOLE]),
         ({"list": [1, 2]}, {"list": {}}, ["/list"]),
         ({"list": [{"a": 1, "b": 2}, 3, 4]}, {"list": [4, {"b": 2, "a": 1}, 3]}, ["/list"]),
-        ({"rooms": [[1, 2], [3]]}, {"rooms": [[3], [2, 1]]}, ["/rooms"]),
+        ({"rooms": [[1, 2], [3]]}, {"rooms": [[3], [2, 1]]}, ["/rooms", "/rooms/0"]),
+        ([{"tags": [1, 2]}], [{"tags": [2, 1]}], ["/0/tags"]),
+        ([True], [1], ["/0"]),
         (1, 2, [WHOLE]),
     ],
 )
@@ -194,7 +196,9 @@ def test_a_row_or_a_table_more_is_a_difference(pair: Pair) -> None:
     assert [str(found) for found in pair.of_directories()] == ["app.db, table notes, the number of its rows"]
     with closing(sqlite3.connect(pair.places[0] / "app.db")) as database:
         database.execute("CREATE TABLE more (x)")
-    assert [str(found) for found in pair.of_directories()] == ["app.db, tables"]
+        database.execute("CREATE UNIQUE INDEX names ON notes (name)")
+    places = [found.where.removeprefix("app.db, ") for found in pair.of_directories()]
+    assert places == ["index names", "table more", "table notes"]
 
 
 def test_a_database_that_can_not_be_read_is_compared_as_bytes(pair: Pair) -> None:

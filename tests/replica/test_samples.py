@@ -13,7 +13,7 @@ from tests.replica.parts import Request, TinyService, http
 from tests.storage.made import CLUSTER, made
 
 from outlive import limits
-from outlive.replica.samples import Samples
+from outlive.replica.samples import ANSWER, KEY_ORDER, Samples
 from outlive.storage.snapshots import SnapshotStore
 from outlive.types import Call
 
@@ -57,14 +57,14 @@ async def test_only_steady_answers_become_samples(pages: Pages) -> None:
 
 @pytest.mark.parametrize(
     ("body", "status", "differs"),
-    [(b'{"b":2,"a":1}', 200, False), (b"expired", 401, False), (b'{"a": 1}', 200, True), (b"", 404, True)],
+    [(b'{"b":2,"a":1}', 200, KEY_ORDER), (b"expired", 401, None), (b'{"a": 1}', 200, ANSWER), (b"", 404, ANSWER)],
 )
 async def test_another_answer_is_named(
-    pages: Pages, tmp_path: Path, body: bytes, status: int, *, differs: bool
+    pages: Pages, tmp_path: Path, body: bytes, status: int, differs: str | None
 ) -> None:
     samples, snapshot = Samples(pages.address), made(SnapshotStore(tmp_path, CLUSTER), 1)
     samples.note(get("/stock?token=secret"))
     snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=await asyncio.to_thread(samples.take, 1))
     pages.page = http(body, status)
     found = await asyncio.to_thread(samples.differing, snapshot)
-    assert (found and str(found)) == ("GET /stock, its answer" if differs else None)
+    assert (found and str(found)) == (differs and f"GET /stock, {differs}")

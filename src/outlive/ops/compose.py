@@ -32,6 +32,7 @@ from outlive.replica.checkpoints import Schedule
 from outlive.replica.desk import AnswerDesk, World
 from outlive.replica.drivers import CommandDriver, DirectoryDriver, HttpDriver, StateDriver
 from outlive.replica.majority import DIRECTORY_NAME, MajorityOptions
+from outlive.replica.misread import KeptMisread
 from outlive.replica.place import Place
 from outlive.replica.processes import Processes, processes_of
 from outlive.replica.read_back import ReadBack
@@ -278,7 +279,8 @@ def saving(config: SidecarConfig) -> Saving | None:
     store = SnapshotStore(Path(config.data_dir) / "snapshots", config.cluster)
     stage = drill.stage(config, "read-back")  # one of its own, for a copy may restart during a drill
     samples = Samples(config.app.address, config.snapshot.ignore)
-    read_back = None if stage is None else ReadBack(state, samples, stage, config.version)
+    misread = KeptMisread(Path(config.data_dir) / "misread.json", config.version, config.snapshot.ignore)
+    read_back = None if stage is None else ReadBack(state, samples, stage, config.version, misread)
     return Saving(store, state, schedule, drill.stage(config, "drill"), read_back)
 
 

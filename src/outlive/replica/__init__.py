@@ -16,5 +16,6 @@ they are equal again.
 `checkpoints` takes snapshots of the service through one of the `drivers`, `restore` begins with them; `transfer` gets
 them from peers, chunk by chunk as `chunk_requests` shares them out; `drill` has a `stand_in` try them, and tells by the
 `difference` of states whether copies have parted; `trimming` drops the log they stand for. `wiring` connects them.
-`read_back` checks each restore, also by `samples` of reads. Nothing here knows how the order comes about.
+`read_back` checks each restore, also by `samples` of reads, and `misread` remembers one that failed.
+Nothing here knows how the order comes about.
 """

@@ -33,6 +33,7 @@ ORDER = "the order of its items"
 CHANCE, CLOCK, IDS = "chance", "the clock", "random ids"
 
 _SQLITE = b"SQLite format 3\0"
+_SCHEMA = "SELECT type, name, sql FROM sqlite_master UNION SELECT 'pragma', 'user_version', * FROM pragma_user_version"
 _BESIDE_SQLITE = ("-wal", "-shm", "-journal")
 """Files that belong to the database of the same name, which is read together with them."""
 _ID = re.compile(
@@ -148,12 +149,10 @@ def _of_databases(name: str, one: Path, other: Path) -> Iterator[Difference]:
     try:
         with closing(sqlite3.connect(one)) as first, closing(sqlite3.connect(other)) as second:
             first.text_factory = second.text_factory = bytes
-            schema = "SELECT name, sql FROM sqlite_master WHERE type = 'table' ORDER BY name"
-            tables = [connection.execute(schema).fetchall() for connection in (first, second)]
-            if tables[0] != tables[1]:
-                yield Difference(f"{name or WHOLE}, tables", "", CHANCE)
-                return
-            for table, made_by in tables[0]:
+            schemas = [{*connection.execute(_SCHEMA)} for connection in (first, second)]
+            for kind, title, _ in sorted(schemas[0] ^ schemas[1], key=str):
+                yield Difference(f"{name or WHOLE}, {kind.decode()} {title.decode()}", "its definition", CHANCE)
+            for _, table, made_by in sorted(row for row in schemas[0] & schemas[1] if row[0] == b"table"):
                 if made_by and made_by.upper().startswith(b"CREATE VIRTUAL"):
                     continue
                 title = table.decode()
@@ -192,20 +191,26 @@ def _of_values(where: str, one: Any, other: Any) -> Iterator[Difference]:
                 yield from _of_values(place, one[key], other[key])
             else:
                 yield Difference(place, "which only one has", likely_cause(key, ""))
-    elif isinstance(one, list) and isinstance(other, list) and _are_reordered(one, other):
-        yield Difference(where or WHOLE, ORDER, CHANCE)
     elif isinstance(one, list) and isinstance(other, list) and len(one) == len(other):
-        for number, pair in enumerate(zip(one, other, strict=True)):
-            yield from _of_values(f"{where}/{number}", *pair)
-    elif one != other:
+        yield from _of_lists(where, one, other)
+    elif one != other or isinstance(one, bool) != isinstance(other, bool):
         yield Difference(where or WHOLE, "", likely_cause(one, other))
 
 
-def _are_reordered(one: list[Any], other: list[Any]) -> bool:
-    """Say whether two lists hold the same items in another order."""
-    if one == other or len(one) != len(other):
-        return False
-    return bool(_sorted(one) == _sorted(other))
+def _of_lists(where: str, one: list[Any], other: list[Any]) -> Iterator[Difference]:
+    """Items that have only moved are compared with their like: to ignore one order must not hide those within."""
+    pairs = [(number, number) for number in range(len(one))]
+    if one != other:
+        ours, theirs = ([json.dumps(_sorted(item), sort_keys=True) for item in items] for items in (one, other))
+        if ours != theirs and sorted(ours) == sorted(theirs):
+            yield Difference(where or WHOLE, ORDER, CHANCE)
+            pairs = [*zip(_ranking(ours), _ranking(theirs), strict=True)]
+    for number, match in pairs:
+        yield from _of_values(f"{where}/{number}", one[number], other[match])
+
+
+def _ranking(keys: list[str]) -> list[int]:
+    return sorted(range(len(keys)), key=keys.__getitem__)
 
 
 def _sorted(value: Any) -> Any:

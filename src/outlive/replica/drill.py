@@ -86,6 +86,8 @@ class Drill:
         stage: Stage,
     ) -> None:
         self.on_parted: Callable[[Parted], None] = lambda parted: None
+        self.review: Callable[[DrillReport, Snapshot], DrillReport] = lambda report, end: report
+        """Has the last word on a report."""
         self._statistics = DrillStatistics("none", "", 0, 0)
         self._store = store
         self._transfer = transfer
@@ -179,7 +181,7 @@ class Drill:
     async def _carry_out(self, start: Snapshot, end: Snapshot) -> None:
         await asyncio.to_thread(_lay_out, self._work, start, end)
         if await self._copy_log(start.slot, self._ordering.status().point):
-            self._judge(await self._stage.perform(), start, end)
+            self._judge(self.review(await self._stage.perform(), end), start, end)
         await asyncio.to_thread(remove_tree, self._stage.home)
 
     async def _copy_log(self, after: Slot, last: Slot) -> bool:

@@ -19,6 +19,7 @@ from outlive.durable import remove_tree
 from outlive.errors import OutliveError
 from outlive.replica.drill import WORK, Stage
 from outlive.replica.drivers import PiecesReader, StateDriver
+from outlive.replica.misread import KeptMisread, Misread
 from outlive.replica.restore import Doubt
 from outlive.replica.samples import Samples
 from outlive.replica.stand_in import DrillReport, not_taken_back, take_state
@@ -35,6 +36,7 @@ class ReadBack(NamedTuple):
     samples: Samples
     stage: Stage
     version: str
+    misread: KeptMisread
 
     async def check(self, snapshot: Snapshot) -> Doubt | None:
         """Say why the service that has just started may not hold the snapshot's state."""
@@ -48,8 +50,16 @@ class ReadBack(NamedTuple):
             may_migrate = snapshot.manifest.version != self.version
             return Doubt(report.why, certain=report.difference is not None and not may_migrate)
         if read := await asyncio.to_thread(self.samples.differing, snapshot):
-            return Doubt(not_taken_back(read).why, certain=False)  # it may only tell today's date
-        return None
+            report = not_taken_back(read)
+        report = self.review(report, snapshot)
+        return None if report.result == "passed" else Doubt(report.why, certain=False)  # a read may only tell the date
+
+    def review(self, report: DrillReport, snapshot: Snapshot) -> DrillReport:
+        """Remember a wrong read that a report on `snapshot` names. Nothing passes while there is one."""
+        if report.difference is not None:
+            self.misread.learn(Misread(snapshot.manifest.version, report.difference))
+        found = self.misread.found
+        return not_taken_back(found.read) if found and report.result == "passed" else report
 
 
 class _Expected:

@@ -72,9 +72,9 @@ class Rulings:
     """What the log says about commands that can't be executed, and this replica's part in it.
 
     `file` keeps its reports. `on_ruled` is told of each command that is set aside, `on_unrepeatable` between which ones
-    nobody is held to the agreed answers any more, and whether what they did may be lost, `on_snapshots_invalid` between which ones
-    each copy's snapshots are its own, `on_retrial` from and up to where all copies execute the log anew, and `on_news`
-    that a command which is held may be decided by now.
+    nobody is held to the agreed answers any more, and whether what they did may be lost, `on_snapshots_invalid`
+    between which ones each copy's snapshots are its own, `on_retrial` from and up to where all copies execute the log
+    anew, and `on_news` that a command which is held may be decided by now.
     """
 
     def __init__(

@@ -20,9 +20,10 @@ from outlive import limits
 from outlive.addresses import split_address
 from outlive.protocols.canonical import read_bytes
 from outlive.replica.difference import Difference
-from outlive.storage.snapshots import Sample, Snapshot, chunk_hash
+from outlive.storage.snapshots import HASH_BYTES, Sample, Snapshot, chunk_hash
 from outlive.types import Call, Index
 
+ANSWER, KEY_ORDER = "its answer", "the order of its keys"
 _TURNED_AWAY = (401, 403, 429)
 """A session may have expired since, which says nothing of the state."""
 
@@ -57,7 +58,7 @@ class Samples:
         """Return the reads that the service, which rests at `index`, answers the same twice. Blocks."""
         samples, until = [], time.monotonic() + limits.SAMPLE_SECONDS_MAX
         for line, head in reversed((self._recent | self._untold).items()):
-            if self._is_ignored(head) or time.monotonic() > until:
+            if self._is_ignored(_place(head)) or time.monotonic() > until:
                 continue
             request = read_bytes(head, index, b"")
             status, digest = self._ask(request, limits.SAMPLE_SECONDS_MAX)
@@ -70,14 +71,18 @@ class Samples:
     def differing(self, snapshot: Snapshot) -> Difference | None:
         """Return the first of a snapshot's reads that the service now gives another answer to. Blocks."""
         for head, expected in snapshot.manifest.samples:
-            if not self._is_ignored(head):
-                status, digest = self._ask(read_bytes(head, snapshot.index, b""), limits.STATE_SILENCE_SECONDS_MAX)
-                if status not in _TURNED_AWAY and (status, digest) != (200, expected):
-                    return _place(head)
+            if self._is_ignored(_place(head)):
+                continue
+            status, digest = self._ask(read_bytes(head, snapshot.index, b""), limits.STATE_SILENCE_SECONDS_MAX)
+            if status not in _TURNED_AWAY and (status, digest) != (200, expected):
+                reordered = status == 200 and digest[HASH_BYTES:] == expected[HASH_BYTES:]
+                place = _place(head, KEY_ORDER if reordered else ANSWER if status else "which gets no answer")
+                if not self._is_ignored(place):
+                    return place
         return None
 
-    def _is_ignored(self, head: bytes) -> bool:
-        return any(map(_place(head).is_within, self._ignored))
+    def _is_ignored(self, place: Difference) -> bool:
+        return any(map(place.is_within, self._ignored))
 
     def _ask(self, request: bytes, seconds: float) -> tuple[int, bytes]:
         """Return the status and a digest of the body; status 0 if there is no answer in time."""
@@ -106,12 +111,14 @@ def _keep(heads: dict[bytes, bytes], head: bytes) -> None:
 
 
 def _digest(body: bytes) -> bytes:
-    with contextlib.suppress(ValueError, RecursionError):  # a restore may bring an object's keys back in another order
-        body = json.dumps(json.loads(body), sort_keys=True).encode()
-    return chunk_hash(body)
+    """Return two hashes: of the body, and of the same with sorted keys. An operator may ignore their order."""
+    in_order = body
+    with contextlib.suppress(ValueError, RecursionError):
+        in_order = json.dumps(json.loads(body), sort_keys=True).encode()
+    return chunk_hash(body) + chunk_hash(in_order)
 
 
-def _place(head: bytes) -> Difference:
+def _place(head: bytes, at: str = ANSWER) -> Difference:
     """Name a read without its query, which may hold a secret."""
     target = head.partition(b" HTTP/")[0].partition(b"?")[0]
-    return Difference(target.decode(errors="replace"), "its answer", "state that the snapshot leaves out")
+    return Difference(target.decode(errors="replace"), at, "state that the snapshot leaves out")

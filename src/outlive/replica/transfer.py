@@ -29,6 +29,7 @@ from outlive import limits
 from outlive.errors import Misbehaviour, StorageBroken
 from outlive.ordering import Ordering
 from outlive.replica.chunk_requests import ChunkRequests
+from outlive.replica.misread import KeptMisread, Misread
 from outlive.replica.peers import PeerChannel
 from outlive.replica.samples import Samples
 from outlive.storage.snapshots import Manifest, Partial, Snapshot, SnapshotStore, chunk_hash, unseal
@@ -56,6 +57,7 @@ class Offer(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """Its disk has no room for commands of clients."""
     reads: tuple[bytes, ...] = ()
     """Some that its clients have sent since the last offer, see `samples`."""
+    misread: Misread | None = None
 
 
 class AskManifest(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -135,6 +137,7 @@ class Transfer:
     ) -> None:
         self.on_overtaken: Callable[[], None] = lambda: None
         self.samples: Samples | None = None
+        self.misread: KeptMisread | None = None
         self._channel = channel
         self.store = store
         self._ordering = ordering
@@ -220,9 +223,13 @@ class Transfer:
 
     def _tell(self, to: tuple[ReplicaId, ...], reads: tuple[bytes, ...] = ()) -> None:
         held = self.store.held
+        misread = self.misread.found if self.misread else None
         offered = (held[0].slot, held[0].index, held[0].size, held[0].hash) if held else (0, 0, 0, b"")
         self._channel.send(
-            to, CODEC.encode(Offer(self._applied(), *offered, self.store.proven, not self._ordering.writable, reads))
+            to,
+            CODEC.encode(
+                Offer(self._applied(), *offered, self.store.proven, not self._ordering.writable, reads, misread)
+            ),
         )
 
     def _on_offer(self, sender: ReplicaId, offer: Offer) -> None:
@@ -230,6 +237,8 @@ class Transfer:
         self._heard[sender] = _Heard(offer, self._loop.time())
         if self.samples:
             self.samples.hear(offer.reads)
+        if self.misread and offer.misread:
+            self.misread.learn(offer.misread)
         if offer.proven <= offer.slot:  # else it trusts all without trying
             self.store.prove(offer.proven)
         if before is None or not self._lately(before):

@@ -161,9 +161,12 @@ class Copy:
         if read_back is not None:
             reads.on_read = read_back.samples.note
             transfer.samples = self.checkpoints.samples = read_back.samples
+            transfer.misread = read_back.misread
             self.checkpoints.version = read_back.version
         if drills is not None:
             self.drill = Drill(store, transfer, ordering, options.me, lambda: self.recovery.ready, drills)
+            if read_back is not None:
+                self.drill.review = read_back.review
             self.checkpoints.on_taken = self.drill.on_checkpoint
             self.drill.on_parted = lambda parted: majority.disown(
                 parted.last, b"", f"{parted.where} of its state ({parted.cause})", equal_until=parted.equal_until
@@ -172,7 +175,9 @@ class Copy:
 
     @property
     def doubts_snapshots(self) -> bool:
-        """Whether the last restore failed, or the last drill."""
+        """Whether the last restore failed, or the last drill; or a sample read ever has."""
+        if self.transfer and self.transfer.misread and self.transfer.misread.found:
+            return True
         return bool((self._restorer and self._restorer.failure) or (self.drill and self.drill.ended_badly))
 
     def duties(self) -> list[Coroutine[Any, Any, None]]:

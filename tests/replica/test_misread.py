@@ -1,0 +1,25 @@
+"""A wrong read counts until the service changes, or the operator ignores it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from outlive.replica.difference import Difference
+from outlive.replica.misread import KeptMisread, Misread
+from outlive.replica.samples import ANSWER
+
+WRONG = Misread("one", Difference("GET /notes/1", ANSWER, ""))
+
+
+def test_it_outlives_a_restart_but_not_a_new_version_or_an_ignore(tmp_path: Path) -> None:
+    file = tmp_path / "misread.json"
+    KeptMisread(file, "one", []).learn(WRONG)
+    assert KeptMisread(file, "one", []).found == WRONG
+    assert KeptMisread(file, "two", []).found is None
+    assert KeptMisread(file, "one", [WRONG.read.pattern]).found is None
+
+
+def test_a_read_without_an_answer_does_not_count(tmp_path: Path) -> None:
+    kept = KeptMisread(tmp_path / "misread.json", "one", [])
+    kept.learn(Misread("one", Difference("GET /notes/1", "which gets no answer", "")))
+    assert kept.found is None
