@@ -222,6 +222,8 @@ def test_a_renamed_file_is_not_told_again(make: Make) -> None:
 
 def test_what_means_nothing_after_a_crash_is_left_out(make: Make) -> None:
     pair = make(lambda root: (root / "notes.db").write_bytes(b"SQLite format 3\0\x10\0\2\2"))
+    (pair.root / "PG_VERSION").touch()
+    pair.look()
     (pair.root / "notes.db-shm").touch()
     (pair.root / "postmaster.pid").touch()
     with socket.socket(socket.AF_UNIX) as listener:

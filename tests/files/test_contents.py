@@ -38,7 +38,9 @@ def test_what_only_somebody_else_may_read_is_left_out(path: bytes, found: list[t
 
 def test_what_is_made_anew_at_each_start_is_left_out(tmp_path: Path) -> None:
     (tmp_path / "postmaster.pid").write_text("1")
+    assert b"postmaster.pid" in {change.path for change in contents(os.fsencode(tmp_path))}, "it is not PostgreSQL's"
+    (tmp_path / "PG_VERSION").touch()
     os.mkfifo(tmp_path / "pipe")
     with socket.socket(socket.AF_UNIX) as server:
         server.bind(str(tmp_path / "socket"))
-    assert [change.path for change in contents(os.fsencode(tmp_path))] == [b""]
+    assert {change.path for change in contents(os.fsencode(tmp_path))} == {b"", b"PG_VERSION"}

@@ -20,7 +20,7 @@ def test_a_file_is_only_appended_to_while_all_its_writers_append(tmp_path: Path)
 
 
 def test_only_shared_and_writable_mappings_count(tmp_path: Path) -> None:
-    (path := tmp_path / "two words").write_text("x")
+    (path := tmp_path / "two words\non two lines").write_text("x")
     for access in (mmap.ACCESS_READ, mmap.ACCESS_COPY, mmap.ACCESS_WRITE):
         with path.open("r+b") as file, mmap.mmap(file.fileno(), 0, access=access):
             assert ((bytes(path), True) in mappings(os.getpid())) == (access == mmap.ACCESS_WRITE)

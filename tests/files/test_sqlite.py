@@ -215,3 +215,34 @@ def test_a_database_may_be_overwritten_while_a_crash_has_left_its_log(make: Make
     shutil.copy(tmp_path / "notes.db", pair.root)
     pair.look()
     assert (pair.image.files / "notes.db").read_bytes() == (tmp_path / "notes.db").read_bytes()
+
+
+def with_notes(database: Path) -> sqlite3.Connection:
+    """Return a connection to a database whose 50 rows are all in its log."""
+    connection = sqlite3.connect(database, isolation_level=None)
+    connection.executescript("PRAGMA journal_mode=WAL; CREATE TABLE notes (text)")
+    connection.executemany("INSERT INTO notes VALUES (?)", [(f"note {number}",) for number in range(50)])
+    return connection
+
+
+@pytest.mark.parametrize("preallocated", [False, True])
+def test_a_log_that_is_unpacked_after_its_index_arrives_whole(preallocated: bool, make: Make, tmp_path: Path) -> None:
+    pair = make()
+    with contextlib.closing(with_notes(tmp_path / "notes.db")) as backup:
+        for name in ("notes.db", "notes.db-shm"):
+            shutil.copy(tmp_path / name, pair.root)
+        with (tmp_path / "notes.db-wal").open("rb") as source, (pair.root / "notes.db-wal").open("wb", 0) as log:
+            log.truncate(preallocated * os.fstat(source.fileno()).st_size)
+            while log.write(source.read(10_240)):
+                pair.look()
+        assert dump(pair.image.files, tmp_path / "opened") == [*backup.iterdump()]
+
+
+def test_the_comparison_of_all_files_mends_a_database_too(make: Make, tmp_path: Path) -> None:
+    pair = make()
+    with contextlib.closing(with_notes(pair.root / "notes.db")) as database:
+        pair.look()
+        os.truncate(pair.image.files / "notes.db-wal", 50_000)
+        pair.capture.suspects |= {*filter(pair.capture.seems_different, pair.capture.paths())}
+        pair.look()
+        assert dump(pair.image.files, tmp_path / "opened") == [*database.iterdump()]

@@ -153,9 +153,9 @@ class Capture:
 
     def seems_different(self, path: Path) -> bool:
         """Say whether the image has something else there. It may only be about to get it, if the service writes."""
-        if self._is_followed(path):
-            return False
         found = self._find_one(path)
+        if self._is_followed(path):  # the image folds a log later than SQLite does, so only a look can tell
+            return found is not None and path not in self._logs and found.size < LARGE_BYTES
         if found is None:
             return path in self._known
         if not found.is_like(self._known.get(path)):
@@ -187,6 +187,10 @@ class Capture:
         was_mapped, self._mapped = self._mapped, self.unreported.mapped()
         unreported = was_mapped | self._mapped | (self._modified() - changed.keys())
         suspects, self.suspects = self.suspects, set()
+        for database in suspects:
+            if follower := self._logs.pop(database + LOG, None):
+                follower.close()
+                unreported |= {database, database + LOG}
         untold = suspects - changed.keys() - unreported
         for path in {*unreported, *suspects, *self._watch.closed, *filter(changed.get, changed)}:
             changed.setdefault(path, False)

@@ -63,7 +63,9 @@ def _contents_of_file(place: bytes, path: Path) -> Iterator[FileChange]:
 def is_left_out(file: bytes) -> bool:
     """Say whether a file is made anew when the service starts. What a crash leaves of it is of no use, or worse."""
     database = file.removesuffix(b"-shm")
-    return os.path.basename(file) == b"postmaster.pid" or (database != file and uses_log(database))
+    if os.path.basename(file) == b"postmaster.pid":
+        return os.path.exists(os.path.join(os.path.dirname(file), b"PG_VERSION"))
+    return database != file and uses_log(database)
 
 
 def is_too_long(path: Path) -> bool:

@@ -45,9 +45,11 @@ def only_append(pids: Iterable[int], inode: int) -> bool:
 def mappings(pid: int) -> set[tuple[bytes, bool]]:
     """Return the names of the files that a process has shared mappings of, and whether those are writable."""
     try:
-        return {(name, right == b"w") for right, name in _SHARED.findall(_read(pid, "maps"))}
+        found = _SHARED.findall(_read(pid, "maps"))
     except (*_GONE, PermissionError):
         return set()
+    # The kernel writes a newline as \012, and leaves those four characters as they are.
+    return {(each, right == b"w") for right, name in found for each in (name, name.replace(b"\\012", b"\n"))}
 
 
 def is_hidden(pid: int) -> bool:

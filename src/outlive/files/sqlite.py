@@ -73,6 +73,7 @@ class WalFollower:
         """Nothing before this place changes any more, unless the log begins anew."""
         self._rest = [] if self._is_long(header, self._committed) else self._frames()
         """Frames that were told of the place after that."""
+        self._last = self._last_committed()
 
     def close(self) -> None:
         """Let go of the log."""
@@ -81,13 +82,24 @@ class WalFollower:
     def look(self) -> list[Change] | None:
         """Return what is new; None if something may have been missed, so that the files have to be compared."""
         header = _Header.read(self._log)
-        if self._is_long(self._header, self._committed):
+        if self._is_long(self._header, self._committed) or self._last is None or self._last != self._last_committed():
             return None
         if header == self._header:
             return self._news()
         if header is None or not header.follows(self._header) or not self._has_rest(header):
             return None
         return None if self._is_long(header, HEADER.size) else [*self._fold(), *self._begin(header)]
+
+    def _last_committed(self) -> bytes | None:
+        """Return the frame before `_committed`, whose checksum covers all before it; None if it is missing.
+
+        SQLite never changes it. But `cp` and `tar` bring the wal-index before the log, and may overwrite a log.
+        """
+        if self._committed == HEADER.size:
+            return b""
+        size = self._header.frame_bytes
+        frame = os.pread(self._log, size, self._committed - size)
+        return frame if len(frame) == size and FRAME.unpack_from(frame)[2:4] == self._header.salts else None
 
     def _is_long(self, header: _Header, start: int) -> bool:
         """Say whether more frames follow `start` than may be held in memory."""
@@ -108,7 +120,7 @@ class WalFollower:
             known += 1
         final = min(len(found), max(0, self._count_committed() - (at - HEADER.size) // size))
         self._committed += final * size
-        self._rest = found[final:]
+        self._rest, self._last = found[final:], self._last_committed()
         return [Write(self._database + LOG, at + known * size, b"".join(found[known:]))] if found[known:] else []
 
     def _frames(self) -> list[bytes]:
