@@ -72,3 +72,10 @@ def test_a_copy_without_an_earlier_start_stays_away_until_the_place_is_ignored(c
     assert "ready" not in {replica.state for replica in stuck.status().replicas}
     stuck.kill_everything()
     assert rows(clusters.start(command, *options, "--snapshot-ignore", "notes.db, table notes")) == ["queued"] * 6
+
+
+def test_what_a_run_without_snapshots_has_rescued_stays_when_they_come_back(clusters: Clusters) -> None:
+    write_and_stop(clusters.start(NOTES, "--snapshot", "http"))
+    assert clusters.start(NOTES).stop() == 0
+    cluster = clusters.start(NOTES, "--snapshot", "http")
+    assert [answer.body for answer in cluster.ask_apps("/last")] == [b'{"text": "running"}'] * 3

@@ -40,7 +40,7 @@ from outlive.replica.samples import Samples
 from outlive.replica.service import ChildService, NeighbourService, Service
 from outlive.replica.wiring import Copy, CopyOptions, Saving
 from outlive.storage import Identity, LogStore
-from outlive.storage.snapshots import SnapshotStore
+from outlive.storage.snapshots import SnapshotStore, retire
 from outlive.transport import MeshOptions, StoreFacts, Transport
 from outlive.transport.tls import Credentials, TlsFiles
 from outlive.types import Membership, ReplicaId, founding
@@ -258,7 +258,10 @@ def copy(
     )
     process = service(config, presumed_fresh=order.first_life)
     world = World(lambda: time.time_ns() // 1_000_000, random.SystemRandom())
-    return Copy(order, mesh, process, options, saving(config), world, observe)
+    kept = saving(config)
+    if kept is None and not order.base.slot:
+        retire(Path(config.data_dir) / "snapshots")
+    return Copy(order, mesh, process, options, kept, world, observe)
 
 
 def places(config: SidecarConfig) -> re.Pattern[bytes] | None:

@@ -26,7 +26,8 @@ from outlive.types import Slot
 log = structlog.get_logger(room="replica")
 
 T = TypeVar("T")
-UNCONFIRMED = "the service may lack some of its snapshot, and there is no earlier start"
+UNCONFIRMED = "the service may lack some of its snapshot, and there is no earlier start here"
+UNCONFIRMED_HINT = "check its data now, unless that is a migration; a deploy keeps the old log in DATA_DIR/before-N"
 
 
 class Doubt(NamedTuple):
@@ -115,7 +116,7 @@ class Restorer:
             self._give_up(snapshot, doubt.why)
             raise RestoreFailed(doubt.why)
         if doubt is not None:
-            log.warning(UNCONFIRMED, index=snapshot.index, why=doubt.why, hint="that is as it should be in a migration")
+            log.warning(UNCONFIRMED, index=snapshot.index, why=doubt.why, hint=UNCONFIRMED_HINT)
         if snapshot.slot >= self._failed_at:
             self._failure = ""
 

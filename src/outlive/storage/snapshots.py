@@ -39,7 +39,7 @@ import msgspec
 import structlog
 
 from outlive import limits
-from outlive.durable import fsync_path
+from outlive.durable import fsync_path, remove_tree
 from outlive.errors import IdentityRefused, Misbehaviour, StorageBroken
 from outlive.storage.room import Room, room_at
 from outlive.types import Base, Index, Membership, Slot
@@ -547,6 +547,16 @@ class SnapshotStore:
             except StorageBroken as error:
                 log.warning("partial snapshot dropped", name=path.name, why=error.what)
                 path.unlink()
+
+
+def retire(directory: Path) -> None:
+    """Put snapshots aside that a run without a driver passes by. It may be the cure for what they lack."""
+    if any(directory.glob(f"*{WHOLE}")):
+        aside = directory.with_suffix(".unused")
+        remove_tree(aside)
+        directory.rename(aside)
+        fsync_path(directory.parent)
+        log.warning("without a driver the log is executed, and old snapshots are put aside", directory=str(aside))
 
 
 def _sealed_in(path: Path) -> bytes:
