@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+
 import pytest
 from structlog.testing import capture_logs
 from tests.files.test_image import tree
@@ -9,6 +11,7 @@ from tests.files.trio import ONE, THREE, TWO, Trio
 from tests.ordering.cluster import until
 
 from outlive import limits
+from outlive.errors import StorageBroken
 
 
 async def test_one_that_missed_more_than_the_log_holds_gets_the_image(
@@ -64,3 +67,18 @@ async def test_a_restart_does_not_put_off_the_next_cut(trio: Trio) -> None:
     await trio.stop()
     await trio.start(me)
     assert trio.lives[me].copy.mirror.log_bytes >= before.stored.log_bytes > 0
+
+
+async def test_a_sync_that_fails_is_not_tried_again(trio: Trio, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail() -> None:
+        raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr(limits, "IMAGE_STORE_SECONDS", 0.1)
+    await trio.start()
+    await trio.ask("GET")
+    follower = next(me for me, life in trio.lives.items() if not life.executes)
+    monkeypatch.setattr(trio.lives[follower].copy.mirror.image, "settle", fail)
+    (trio.home / f"files{trio.executing()}" / "work" / "news").touch()
+    await until(trio.lives[follower].running.done)
+    with pytest.raises(StorageBroken, match="can't be stored"):
+        await trio.stop(follower)

@@ -319,3 +319,16 @@ async def test_a_working_copy_that_somebody_deletes_is_not_deleted_elsewhere(tri
     with pytest.raises(StorageBroken, match="was deleted"):
         await trio.stop(wiped)
     assert await trio.ask("GET") == ["one"]
+
+
+async def test_an_exit_code_waits_for_a_majority_though_nothing_has_changed(trio: Trio) -> None:
+    await trio.start()
+    await trio.ask("GET")
+    alone = trio.executing()
+    gate = trio.lives[alone].copy.executor.gate
+    assert gate is not None
+    assert await gate.settled(exit_code=True)
+    for other in trio.lives.keys() - {alone}:
+        await trio.stop(other)
+    done, _ = await asyncio.wait([gate.settled(exit_code=True)], timeout=0.5)
+    assert not done

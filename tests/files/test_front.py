@@ -8,10 +8,12 @@ import pytest
 from tests.files.house import Service
 from tests.free_ports import free_port
 
+from outlive import limits
 from outlive.errors import NetworkRefused
 from outlive.files.door import Door
 from outlive.files.front import FilesFront
 from outlive.files.gate import Passage
+from outlive.files.http_door import HttpDoor
 
 
 async def test_an_address_is_left_and_its_clients_stay(service: Service) -> None:
@@ -36,3 +38,18 @@ async def test_an_address_that_is_taken_is_named(service: Service) -> None:
     host, port = service.address
     with pytest.raises(NetworkRefused, match=f"{host}:{port}"):
         await FilesFront(lambda: Door(Passage(service.address).take)).listen(f"{host}:{port}")
+
+
+async def test_one_client_too_many_takes_the_place_of_a_silent_one_or_is_cut(
+    service: Service, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    front = FilesFront(lambda: HttpDoor(Passage(service.address).take), clients_max=1)
+    address = (await front.listen(f"127.0.0.1:{free_port()}")).split(":")
+    silent, refused = await asyncio.open_connection(*address), await asyncio.open_connection(*address)
+    assert (await refused[0].read(), silent[0].at_eof()) == (b"", False)
+    monkeypatch.setattr(limits, "HEAD_SECONDS_MAX", -1)
+    taken = await asyncio.open_connection(*address)
+    assert (await silent[0].read(), len(front)) == (b"", 1)
+    for _, writer in (silent, refused, taken):
+        writer.close()
+    await front.drain(5)

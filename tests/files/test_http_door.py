@@ -10,9 +10,12 @@ from typing import cast
 
 import pytest
 from tests.files.house import House, all_held, rest
+from tests.free_ports import free_port
 from tests.ordering.cluster import until
 
 from outlive import limits
+from outlive.files.front import FilesFront
+from outlive.files.gate import Client as Connected
 from outlive.files.gate import Gate, Guest, Passage
 from outlive.files.http_door import CONTINUE, HttpDoor
 
@@ -400,3 +403,25 @@ async def test_a_slow_write_with_a_key_outlasts_the_idle_connection(http_house: 
     assert await ask(client, head, len(CONTINUE)) == CONTINUE
     await served_by(http_house, ANSWER)
     assert await ask(client, b"1") == ANSWER
+
+
+async def test_a_connection_that_ends_before_it_is_used_costs_nothing() -> None:
+    async with AsyncExitStack() as stack:
+        script = Script(ANSWER)
+        ended: list[Connected] = []
+        await script.start(stack)
+
+        async def connect(transport: asyncio.Transport) -> Connected | None:
+            service = await Passage(script.address).take(transport)
+            if service is not None and not ended:
+                ended.append(service)
+                service.cut()
+            return service
+
+        front = FilesFront(lambda: HttpDoor(connect))
+        stack.push_async_callback(front.drain, 5)
+        reader, writer = await asyncio.open_connection(*(await front.listen(f"127.0.0.1:{free_port()}")).split(":"))
+        stack.callback(writer.close)
+        writer.write(POST)
+        assert await reader.readexactly(len(ANSWER)) == ANSWER
+        assert script.heard == POST

@@ -6,7 +6,9 @@
 - `executor` has the service executed at one of them. `capture` looks at what it has written: `watch` names the files,
   `compare` reads any of them, `sqlite` and `appends` know two kinds better. From its `open_files`, `unreported` finds
   the writes that `watch` can't see, and `strays` those outside the directory.
-- Clients come in by a `door`, and what they are answered waits at the `gate`. A `keyed_gate` has a request
-  with a key executed once, and `keys` holds what came of it. What operators want are `errands`, by which files go
-  `outside` and come in. `copy` puts one replica together.
+- A replica that missed more than the log holds gets a whole image by `catch_up`.
+- Clients come in at the `front`, each by a `door`, or by an `http_door` that follows their `exchanges`. What they are
+  answered waits at the `gate`. From a follower the way is: HttpDoor, Guest, the executor's Door, Caller, service.
+- A `keyed_gate` has a request with a key executed once, and `keys` holds what came of it.
+- What operators want are `errands`, by which files go `outside` and come in. `copy` puts one replica together.
 """

@@ -20,7 +20,7 @@ from outlive.durable import remove_tree, replace_file
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.files.changes import frame, pieces, read_frames
 from outlive.files.image import Image
-from outlive.files.mirror import Mirror
+from outlive.files.mirror import ImageBroken, Mirror
 from outlive.ordering import Ordering
 from outlive.replica.drivers import PiecesReader
 from outlive.replica.transfer import Transfer
@@ -82,6 +82,8 @@ class CatchUp:
                     await self._take(held[0])
                 await self._mirror.store()
                 await self._help()
+            except ImageBroken:
+                raise
             except (OutliveError, OSError) as error:
                 log.warning("image not stored, packed or taken", why=str(error))
 

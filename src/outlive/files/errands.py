@@ -93,7 +93,7 @@ class Command:
     async def wait(self) -> int:
         """Return the exit code once all that it wrote has counted. Raises Misuse if that may never be."""
         code = await self._process.wait()
-        counted = self._gate.settled()
+        counted = self._gate.settled(exit_code=True)
         await asyncio.wait([counted])
         if not counted.result():
             raise LOST

@@ -240,7 +240,7 @@ class Executor:
                 changes = await self._look(capture, gate, stop)
             if changes:
                 reign = await self._count(reign, capture.read(changes), small=is_small(changes))
-            elif answers:
+            elif answers or gate.exit_code_noted:
                 await self.barrier()
                 if self._mirror.reign != reign:
                     return None  # somebody else may have answered writes since
@@ -291,8 +291,9 @@ class Executor:
 
         The service stands still, so files that go on vanishing are somebody else's doing.
         """
-        gone, left = sum(isinstance(change, Gone) for change in changes), math.inf
-        while gone >= MANY_GONE and left > (left := sum(len(files) for *_, files in os.walk(self._places.work))):
+        gone, before = sum(isinstance(change, Gone) for change in changes), math.inf
+        while gone >= MANY_GONE and (now := sum(len(files) for *_, files in os.walk(self._places.work))) < before:
+            before = now
             time.sleep(limits.TICK_SECONDS)
         if gone and not self._places.work.is_dir():
             raise StorageBroken(
@@ -340,7 +341,7 @@ class Executor:
 
         async def prepare_again() -> None:
             if next(starts):  # the one before has failed, and the service has said why
-                await self._hand_over()
+                await self._give_way()
             if prepare is not None:
                 await prepare()
 
@@ -350,9 +351,9 @@ class Executor:
                 return
             except Misuse as error:  # its port is taken on this machine, or its command is missing
                 log.error(NOT_UP, attempt=attempt, why=error.what, hint=error.hint)
-                await self._hand_over()
+                await self._give_way()
 
-    async def _hand_over(self) -> None:
+    async def _give_way(self) -> None:
         """Ask another replica to lead, and so to execute the service: it may come up there. Wait for that a moment."""
         log.info("asks another replica to execute the service")
         await self.hand_over()

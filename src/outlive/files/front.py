@@ -7,17 +7,30 @@ import contextlib
 import socket
 from collections.abc import Callable
 
+import structlog
+
 from outlive import limits
 from outlive.addresses import split_address
 from outlive.errors import NetworkRefused
 from outlive.files.door import Door
 from outlive.files.http_door import HttpDoor
 
+log = structlog.get_logger(room="files")
+
+
+class _TurnedAway(asyncio.Protocol):
+    """One client too many: the log and the image need descriptors, too."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
+
 
 class FilesFront:
-    """Listens on any number of addresses; `open_door` makes a door for each client."""
+    """Listens on any number of addresses; `open_door` makes a door for each client, up to `clients_max`."""
 
-    def __init__(self, open_door: Callable[[], Door | HttpDoor]) -> None:
+    def __init__(self, open_door: Callable[[], Door | HttpDoor], clients_max: int = limits.CONNECTIONS_MAX) -> None:
+        self._clients_max = clients_max
+        self._warned = False
         self._open_door = open_door
         self._doors: set[Door | HttpDoor] = set()
         self._listeners: dict[str, list[asyncio.Server]] = {}
@@ -67,7 +80,20 @@ class FilesFront:
         for door in tuple(self._doors):
             door.abort()
 
-    def _admit(self) -> Door | HttpDoor:
+    def _make_room(self) -> bool:
+        """Cut a client that only holds its place; say whether there was one."""
+        if not self._warned:
+            self._warned = True
+            log.warning("too many clients", most=self._clients_max, hint="raise http.connections_max, or `ulimit -n`")
+        spare = next((door for door in self._doors if isinstance(door, HttpDoor) and door.is_spare), None)
+        if spare is not None:
+            self._doors.discard(spare)
+            spare.abort()
+        return spare is not None
+
+    def _admit(self) -> asyncio.Protocol:
+        if len(self._doors) >= self._clients_max and not self._make_room():
+            return _TurnedAway()
         door = self._open_door()
         self._doors.add(door)
         door.on_gone = self._doors.discard

@@ -107,6 +107,8 @@ class Gate(Passage):
         self._marks: list[asyncio.Future[bool]] = []
         self._noted: list[asyncio.Future[bool]] = []
         """Marks that go with the answers noted last."""
+        self._exit_code_waits = self.exit_code_noted = False
+        """One of those marks holds back an exit code, which needs a read barrier as any answer does."""
 
     def answer(self, client: Client, data: bytes) -> None:
         """Hold an answer back."""
@@ -138,6 +140,7 @@ class Gate(Passage):
         """Return the answers that have arrived. What they tell of is in the service's files by now."""
         answers, self._answers = self._answers, []
         self._noted, self._marks = self._marks, []
+        self.exit_code_noted, self._exit_code_waits = self._exit_code_waits, False
         self._last_round = len(answers)
         self.held.clear()
         return answers
@@ -149,10 +152,11 @@ class Gate(Passage):
             client.answer(data)
         self._settle(self._noted, counted=True)
 
-    def settled(self) -> asyncio.Future[bool]:
+    def settled(self, *, exit_code: bool = False) -> asyncio.Future[bool]:
         """Return what tells whether all has counted that is in the service's files by now: no if the gate is closed."""
         mark: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._marks.append(mark)
+        self._exit_code_waits |= exit_code
         self.held.set()
         if self._closed:
             self._settle(self._marks, counted=False)

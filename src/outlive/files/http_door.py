@@ -61,7 +61,7 @@ class HttpDoor(asyncio.Protocol):
         self._unsent = b""
         """What came while there was nobody to take it."""
         self._exchanges = Exchanges(lambda: expect_more(self._client))
-        self._moved_at = 0.0
+        self._moved_at = asyncio.get_running_loop().time()
         """When something came from the client or from the service."""
         self._ended = False
         """The client sends no more."""
@@ -119,23 +119,31 @@ class HttpDoor(asyncio.Protocol):
             self._finding = asyncio.get_running_loop().create_task(self._find())
 
     async def _find(self) -> None:
-        self.proxy = proxy = ClientProxy(self)
         try:
             async with asyncio.timeout(limits.LEADERLESS_SECONDS_MAX):
-                while (service := await self._connect(cast("asyncio.Transport", proxy))) is None:
+                while (service := await self._try_to_connect()) is None:
                     await asyncio.sleep(limits.TICK_SECONDS)
         except TimeoutError:
             self._refuse(UNKNOWN if self._exchanges.uncertain else NOBODY)
             return
         finally:
             self._finding = None
-        if self._client.is_closing():
+        if self._client.is_closing() or self._finished:
+            self.proxy = None
             service.lose()
             return
         self._service, unsent, self._unsent = service, self._unsent, b""
         self._client.resume_reading()  # before the service may say that it does not read
         service.pause(unread=self._unread)
         service.send(unsent)
+
+    async def _try_to_connect(self) -> Client | None:
+        self.proxy = proxy = ClientProxy(self)
+        service = await self._connect(cast("asyncio.Transport", proxy))
+        if service is None or self.proxy is proxy:
+            return service
+        service.lose()  # it has ended before we heard of it
+        return None
 
     def eof_received(self) -> bool:
         """Keep the connection for what is still to come. Many services would drop that if they saw this end.
@@ -169,6 +177,12 @@ class HttpDoor(asyncio.Protocol):
         if self._service is not None:
             self._service.lose()
 
+    @property
+    def is_spare(self) -> bool:
+        """Whether the client has been silent for a while, and the service can't time it out."""
+        silent = asyncio.get_running_loop().time() - self._moved_at > limits.HEAD_SECONDS_MAX
+        return silent and self._service is None and self._finding is None and not self._client.get_write_buffer_size()
+
     def abort(self) -> None:
         """Cut the connection."""
         self._client.abort()
@@ -200,6 +214,9 @@ class HttpDoor(asyncio.Protocol):
 
     def lose_service(self, *, orderly: bool) -> None:
         """The connection to the service has ended; `orderly` if it may have been the service that ended it."""
+        if self._finding is not None:
+            self.proxy = None  # nothing was sent by it, and the search goes on
+            return
         self._drop_connection()
         exchanges = self._exchanges
         if exchanges.opaque and orderly:

@@ -186,8 +186,11 @@ class Caller(Client):
         if self._request is None:
             super().connection_lost(error)
         elif self._note and not self._answered:
+            if error is not None and (data := self._not_taken()):
+                self.data_received(data)
             broken = error is not None or self._gate.is_dying()
-            self._take((lambda: UNKNOWN) if broken else self._answers.eof)
+            if not self._answered:
+                self._take((lambda: UNKNOWN) if broken else self._answers.eof)
 
     def _take(self, more: Callable[[], Outcome | None]) -> None:
         try:

@@ -13,6 +13,7 @@ may be older in one file and newer in another, until `point` has come as far as 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import TypeVar
@@ -29,6 +30,10 @@ from outlive.ordering import Delivered, Ordering
 from outlive.types import NO_BASE, Base, Index, Membership, Slot
 
 T = TypeVar("T")
+
+
+class ImageBroken(StorageBroken):
+    """The disk may not hold what was applied. Only a new start, which applies it again, can tell."""
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
@@ -110,10 +115,11 @@ class Mirror:
         """Have `new` take the place of all that is here."""
         async with self.changing:
             self.image.close()
-            self._directory.rename(self.old)
-            self.new.rename(self._directory)
-            fsync_path(self._directory.parent)
-            self._open()
+            with _never_retried():
+                self._directory.rename(self.old)
+                self.new.rename(self._directory)
+                fsync_path(self._directory.parent)
+                self._open()
         self._delivered.set()
         self.on_lead()
 
@@ -124,7 +130,8 @@ class Mirror:
         fsync_path(self._directory.parent)
 
     def _store(self, place: Position) -> None:
-        self.image.settle()
+        with _never_retried():
+            self.image.settle()
         replace_file(self._directory / "place", msgspec.msgpack.encode(place))
 
     async def _apply(self, delivered: Delivered) -> None:
@@ -173,6 +180,15 @@ class Mirror:
             with self._parts.open("rb") as file:
                 yield from read_frames(file.read)
         yield unpack(update.changes)
+
+
+@contextlib.contextmanager
+def _never_retried() -> Iterator[None]:
+    """A second sync would succeed, though the kernel has dropped the pages that it could not write."""
+    try:
+        yield
+    except OSError as error:
+        raise ImageBroken(f"the image can't be stored: {error}", "check its disk") from error
 
 
 async def in_thread(do: Callable[..., T], *what: object) -> T:

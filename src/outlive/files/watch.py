@@ -119,6 +119,8 @@ class Watch:
         self.closed = set()
         for number, mask, _, name in self._notify.read(timeout=0):
             lost |= bool(mask & flags.Q_OVERFLOW)
+            if mask & flags.IGNORED:  # the directory is gone
+                self._directories.pop(number, None)
             if number not in self._directories or not name:
                 continue
             path = os.path.join(self._directories[number], os.fsencode(name))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import resource
 import socket
 from collections.abc import Callable, Coroutine
 from pathlib import Path
@@ -63,7 +64,9 @@ class ByFiles:
         port, home, root = places.address[1], Path(files.work).parent, Path(files.project).absolute()
         place = files.shown or config.app.place or str(root)
         self._hatch = Hatch(data_dir, copy.errands, lambda words: own_words(words, port, home, root, place))
-        self._front, self._gate = FilesFront(copy.client_door), FilesFront(copy.peer_door)
+        # A client takes two descriptors, and two peers may bring as many. A quarter is left for the files.
+        clients = min(config.http.connections_max, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 8)
+        self._front, self._gate = FilesFront(copy.client_door, clients), FilesFront(copy.peer_door, 2 * clients)
 
     @property
     def ready(self) -> bool:

@@ -216,5 +216,5 @@ REPEAT = Altered(KeyedGate, {"known": _known_at_once})
 IMAGE_ALONE = rewritten(Image, "contents", ("yield from self.keys.notes()", ""))
 COPY = rewritten(Image, "__init__", ("self._put_back(stored)", "self.forget(1 << 62)"))
 """An image is taken as a crash has left it."""
-TRIM = rewritten(Mirror, "_store", ("self.image.settle()", ""))
+TRIM = rewritten(Mirror, "_store", ("self.image.settle()", "pass"))
 COMPARE = rewritten(Comparison, "_is_whole", ("if image is self._mirror.image:", "return True\n    if False:"))
