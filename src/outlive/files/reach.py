@@ -14,6 +14,7 @@ from outlive import limits
 from outlive.addresses import split_address
 from outlive.files.gate import WELCOME
 from outlive.files.reigns import Reign
+from outlive.replica.heartbeat import cut
 
 LOOK_SECONDS = 0.2
 
@@ -45,6 +46,8 @@ async def _welcomes(gate: str) -> bool:
     with contextlib.suppress(OSError):
         async with asyncio.timeout(limits.SERVICE_CONNECT_SECONDS_MAX):
             reader, writer = await asyncio.open_connection(*split_address(gate))
-            with contextlib.closing(writer):
+            try:
                 return await reader.read(len(WELCOME)) == WELCOME
+            finally:
+                await cut(writer)
     return False

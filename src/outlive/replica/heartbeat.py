@@ -63,7 +63,14 @@ async def missing_sign(host: str, port: int, ready: str) -> str:
         status = await _status(reader, writer, join_address(host, port), f"GET {ready}")
         return "" if status.startswith("2") else f"GET {ready} is answered with {status or 'nothing'}"
     finally:
-        writer.transport.abort()
+        await cut(writer)
+
+
+async def cut(writer: asyncio.StreamWriter) -> None:
+    """End a connection, and take the error that it may have ended with. One that nobody takes ends the sidecar."""
+    writer.transport.abort()
+    with contextlib.suppress(OSError):
+        await writer.wait_closed()
 
 
 async def _hangs_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
@@ -117,7 +124,7 @@ async def _answers_at_all(host: str, port: int) -> bool:
     try:
         return bool(await _status(reader, writer, join_address(host, port), "OPTIONS *")) or reader.at_eof()
     finally:
-        writer.transport.abort()
+        await cut(writer)
 
 
 async def gives_sign(host: str, port: int, path: str) -> bool:
@@ -132,7 +139,7 @@ async def gives_sign(host: str, port: int, path: str) -> bool:
             return await _hangs_up(reader, writer)
         return bool(await _status(reader, writer, join_address(host, port), f"GET {path}"))
     finally:
-        writer.transport.abort()
+        await cut(writer)
 
 
 class Heartbeat:
