@@ -103,3 +103,11 @@ def test_a_whole_project_runs_where_it_is(clusters: Clusters, project: Path) -> 
     assert (
         "notes.py changed since the log here was last used: the replicas go on with the files they have" in again.log()
     )
+
+
+def test_a_typo_beside_fresh_drops_nothing(clusters: Clusters, project: Path) -> None:
+    cluster = clusters.start(COMMAND, "--files", "data", project=project)
+    cluster.stop()
+    mistyped = Cluster(COMMAND, cluster.directory, "--fresh", "--files", "dat", project=project)
+    assert mistyped.process.wait(30) == 2
+    assert len([*cluster.data_dir.glob("r?/data/log")]) == 3

@@ -28,3 +28,11 @@ def test_only_shared_and_writable_mappings_count(tmp_path: Path) -> None:
 
 def test_a_process_that_has_ended_has_nothing() -> None:
     assert ([*descriptors([NOBODY])], mappings(NOBODY), mapped_pages(NOBODY)) == ([], set(), 0)
+
+
+def test_a_mapping_may_stand_for_a_writer_that_was_closed(tmp_path: Path) -> None:
+    (path := tmp_path / "log").write_text("x")
+    with path.open("ab"), path.open("rb") as reader:
+        assert only_append([os.getpid()], path.stat().st_ino)
+        with mmap.mmap(reader.fileno(), 0, access=mmap.ACCESS_READ):
+            assert not only_append([os.getpid()], path.stat().st_ino)

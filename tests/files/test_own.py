@@ -7,6 +7,7 @@ import shutil
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 from tests.files.test_image import tree
 
 from outlive.errors import IdentityRefused, Misuse, StorageBroken
@@ -51,7 +52,9 @@ def test_other_links_stay(own: Path) -> None:
     links = {"nothing": "../nowhere", "device": "/dev/null", "all": "/", "above": str(own.parent)}
     for name, target in links.items():
         (own / name).symlink_to(target)
-    image = image_of(own)
+    with capture_logs() as logs:
+        image = image_of(own)
+    assert [line["link"] for line in logs] == [str(own / "nothing")]
     assert {name: os.readlink(image / name) for name in links} == links
 
 

@@ -198,3 +198,13 @@ def test_a_path_may_enter_the_project_by_a_link(tmp_path: Path) -> None:
 
 def test_the_host_in_a_url_is_not_the_project() -> None:
     assert moved("http://app:80/ file:///app/a", Path("/app"), "/PLACE") == "http://app:80/ file:///PLACE/a"
+
+
+def test_a_second_link_to_the_replicated_files_leads_to_the_working_copy(tmp_path: Path) -> None:
+    root, volume = tmp_path / "release", tmp_path / "volume"
+    (volume / "uploads").mkdir(parents=True)
+    (root / "public").mkdir(parents=True)
+    (root / "store").symlink_to(volume)
+    (root / "public" / "uploads").symlink_to(volume / "uploads")
+    Project(root, large=False, files=root / "store").copy(tmp_path / "place")
+    assert (tmp_path / "place" / "public" / "uploads").resolve() == tmp_path / "work" / "uploads"

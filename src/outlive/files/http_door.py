@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Callable
 from typing import cast
 
@@ -61,7 +62,7 @@ class HttpDoor(asyncio.Protocol):
         self._unsent = b""
         """What came while there was nobody to take it."""
         self._exchanges = Exchanges(lambda: expect_more(self._client))
-        self._moved_at = asyncio.get_running_loop().time()
+        self._moved_at = math.inf
         """When something came from the client or from the service."""
         self._ended = False
         """The client sends no more."""
@@ -73,6 +74,7 @@ class HttpDoor(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Keep the connection."""
         self._client = cast("asyncio.Transport", transport)
+        self._moved_at = asyncio.get_running_loop().time()
 
     def data_received(self, data: bytes) -> None:
         """Pass on what the client sent, once there is somebody to take it."""

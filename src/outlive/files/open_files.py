@@ -34,11 +34,22 @@ def descriptors(pids: Iterable[int]) -> Iterator[Descriptor]:
 
 
 def only_append(pids: Iterable[int], inode: int) -> bool:
-    """Say whether the file is open for writing, and every descriptor has O_APPEND. In doubt, say no."""
+    """Say whether the file is open for writing, and only by descriptors that append. In doubt, say no.
+
+    Any mapping may stand for another descriptor: the kernel tells of its close only when the mapping is gone.
+    """
+    pids = [*pids]
     found = (one.appends for pid in pids for one in _descriptors(pid) if one.inode == inode)
     try:
-        return next(found, False) and all(found)
+        return next(found, False) and all(found) and not any(_maps(pid, inode) for pid in pids)
     except PermissionError:
+        return False
+
+
+def _maps(pid: int, inode: int) -> bool:
+    try:
+        return b" %d " % inode in _read(pid, "maps")
+    except _GONE:
         return False
 
 

@@ -13,12 +13,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
+import structlog
 
 from outlive.errors import IdentityRefused, Misuse, StorageBroken
 from outlive.files.changes import FileChange, Folder, Link, Permit
 from outlive.files.contents import contents
 from outlive.storage.room import Room, judged
 
+log = structlog.get_logger(room="files")
+
+LEADS_OUT = "a link leads out of the directory, to nothing: what is written through it is not replicated"
 BLOCK_BYTES = 512
 """In which the size of files on a disk is told, whatever that disk has."""
 
@@ -76,6 +80,8 @@ def _behind(link: Link, above: tuple[bytes, ...]) -> Iterator[FileChange]:
     if end is None:
         target = _target(place)
         inside = os.path.commonpath((above[-1], target)) == above[-1]
+        if not (inside or os.path.exists(place)):
+            log.error(LEADS_OUT, link=os.fsdecode(place), hint="remove the link, or make what it leads to")
         yield Link(link.path, os.path.relpath(target, os.path.dirname(place))) if inside else link
     elif os.path.isdir(end):
         for change in _contents(end, above):

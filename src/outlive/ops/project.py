@@ -152,7 +152,8 @@ class Project:
         for entry in entries:
             source = Path(entry.path)
             name = str(source.relative_to(self.root))
-            link = "../" * (name.count("/") + 1) + WORK if source == self._files else self._link(entry)
+            link = self._link(entry) if source != self._files else _to_work(name)
+            link = link or self._link_into_files(source, name)
             if link is not None:
                 yield Part(name, source, link)
             elif LEFT_OUT.fullmatch(entry.name) or not (entry.is_dir() or entry.is_file()):
@@ -164,6 +165,16 @@ class Project:
                 yield Part(name, source, None)
                 yield from self._below(source, (*above, inode))
 
+    def _link_into_files(self, source: Path, name: str) -> str | None:
+        """Return the way to the working copy, for what is among the replicated files under another name.
+
+        A copy of it would take the service's writes, and nobody would replicate them.
+        """
+        if self._files is None or self.whole:
+            return None
+        real, files = Path(os.path.realpath(source)), os.path.realpath(self._files)
+        return str(_to_work(name) / real.relative_to(files)) if real.is_relative_to(files) else None
+
     def _link(self, entry: os.DirEntry[str]) -> str | None:
         """Return where a link in the copy is to lead, if it is to be one."""
         if entry.name in LINKED and entry.is_dir():
@@ -173,6 +184,10 @@ class Project:
         directory = Path(entry.path).parent
         target = Path(os.path.normpath(directory / os.readlink(entry.path)))
         return os.path.relpath(target, directory) if target.is_relative_to(self.root) else None
+
+
+def _to_work(name: str) -> str:
+    return "../" * (name.count("/") + 1) + WORK
 
 
 def moved(text: str, root: Path, place: str) -> str:

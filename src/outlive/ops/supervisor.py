@@ -66,11 +66,11 @@ class Supervisor:
         directory.claim()
         for name in directory.replica_names():  # a service may have outlived the last run, and would hold its port
             processes_of(directory.replica(name) / "data").kill()
+        files = files_directory(run)  # a typo is refused before `fresh` drops anything
         cluster = directory.cluster(run.replicas, run.storage, run.consensus, fresh=fresh)
         if not run.files:
             directory.refuse_other_driver(cluster, "directory" if run.state == "directory" else run.snapshot.driver)
         self._own = claim_files(run, directory)
-        files = files_directory(run)
         cluster = directory.keep_to_files(cluster, os.path.relpath(files) if files else "")
         plan = ports.plan(run, cluster.members)  # before the project is copied, which may take its time
         linked = OWN if files == Path.cwd() and may_show_home() else None
@@ -85,6 +85,8 @@ class Supervisor:
         else:
             # By files, nothing that was answered is executed again.
             self._cluster = directory.admit(cluster, version, keep_log=keep_log or bool(run.files))
+        if run.files and not cluster.versions:
+            display.note(f"a new cluster begins with a copy of {run.files}, and keeps its data in {directory.path}")
         if directory.kept is not None:
             display.note(f"another version goes on; the one before can be run with --data-dir {directory.kept}")
         remove_tree(directory.project)
