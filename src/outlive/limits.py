@@ -163,6 +163,9 @@ REST_SECONDS = 1.0
 """A service that is sent nothing for so long ends if it does so because of what it did last: a timer or a promise may
 take its time, and more on a busy machine. One that ends later has nobody to blame."""
 
+WORKERS_START_SECONDS = 1.0
+"""A worker that is forked so soon after the service came up belongs to its start: gunicorn forks them one by one."""
+
 RESTORES_MAX = 5
 """A service that was given a snapshot so often, and never came to serve with it, is given another one."""
 
@@ -482,7 +485,10 @@ SAMPLES_MAX = 8
 """Reads that a snapshot holds, with their answers' digests. Each is asked twice while writes to the copy wait."""
 
 SAMPLE_SECONDS_MAX = 1.0
-"""A read that takes longer is no sample, and after so long no further one is asked."""
+"""A read that takes longer is no sample."""
+
+SAMPLING_SECONDS_MAX = 3.0
+"""After so long a checkpoint asks no further sample."""
 
 SAMPLE_HEAD_BYTES_MAX = 4096
 """A longer read is no sample: all go to the peers in one message."""

@@ -9,7 +9,7 @@ from tests.storage.made import made
 from tests.storage.spoiling import BALLOT, IDENTITY, value
 
 from outlive.consensus.core import Persist
-from outlive.ops.version import Stopped, Version, requests_at_stake
+from outlive.ops.version import Stopped, Version, most_alike, requests_at_stake
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
 from outlive.types import ReplicaId
@@ -108,6 +108,15 @@ def test_no_replica_is_left_without_a_snapshot(tmp_path: Path, monkeypatch: pyte
     assert held
     assert taken.hash == held.hash
     assert len([*(tmp_path / "r2" / "snapshots").iterdir()]) == 1
+
+
+def test_a_deploy_goes_on_from_the_state_that_most_have(tmp_path: Path) -> None:
+    replicas = [Stopped(tmp_path / f"r{n}", IDENTITY._replace(replica=ReplicaId(n))) for n in (1, 2, 3)]
+    for replica, notes in zip(replicas, (b"[]", b"[1]", b"[1]"), strict=True):
+        LmdbStore(*replica).close()
+        state = b'{"exported": %d, "notes": %b}' % (replica.identity.replica, notes)
+        made(SnapshotStore(replica.directory / "snapshots", IDENTITY.cluster), 1, state, cluster=IDENTITY.cluster)
+    assert most_alike(replicas) == replicas[1]
 
 
 def interrupt(path: Path) -> None:

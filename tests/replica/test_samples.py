@@ -51,7 +51,7 @@ def test_peers_are_told_once_of_the_newest_reads() -> None:
 
 async def test_only_steady_answers_become_samples(pages: Pages) -> None:
     samples = Samples(pages.address, ["GET /metrics"])
-    samples.hear(get(target).head for target in ("/silent", "/chance", "/metrics?all", "/stock"))
+    samples.hear(get(target).head for target in ("/stock", "/silent", "/chance", "/metrics?all"))
     assert [sample.head for sample in await asyncio.to_thread(samples.take, 1)] == [get("/stock").head]
 
 

@@ -356,20 +356,16 @@ async def test_want_of_descriptors_is_not_the_fault_of_the_service(
 ) -> None:
     monkeypatch.setattr(limits, "SERVICE_CONNECT_SECONDS_MAX", 0.05)
     monkeypatch.setattr(limits, "SWEEP_SECONDS", 0.01)
-    loop, lacking = asyncio.get_running_loop(), True
-    create = loop.create_connection
+    loop = asyncio.get_running_loop()
 
     async def create_connection(*args: Any, **options: Any) -> Any:
-        if lacking:
-            raise OSError(errno.EMFILE, "Too many open files")
-        return await create(*args, **options)
+        raise OSError(errno.EMFILE, "Too many open files")
 
     monkeypatch.setattr(loop, "create_connection", create_connection)
     asked = asyncio.create_task(ask(connect(service)))
     await asyncio.wait([asked], timeout=0.2)
     assert not asked.done()
-    monkeypatch.setattr(limits, "SERVICE_CONNECT_SECONDS_MAX", 5.0)
-    lacking = False
+    monkeypatch.undo()
     assert isinstance(await asked, Outcome)
 
 

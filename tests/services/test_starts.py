@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import signal
 import sys
+import time
 
 import psutil
 import pytest
 from tests.e2e.harness import Answer, Client, Cluster, PersistentClient, eventually, kill
 from tests.services.harness import UVICORN, Services, kill_in_turn, listens, states
+
+from outlive import limits
 
 WRITES = 50
 
@@ -83,6 +87,23 @@ def test_a_worker_that_was_replaced_is_a_service_that_died(services: Services) -
     eventually(lambda: not worker.is_running(), 5, "the worker is gone")
     eventually(lambda: all_listen(tally) and states(tally, "/") == [WRITES] * 3, 20, "r2 holds the state again")
     tally.settled()
+
+
+def test_no_snapshot_is_taken_of_a_worker_that_came_later(services: Services) -> None:
+    """As in a graceful reload, the old one lives and is busy, so the empty one would be asked."""
+    command = (sys.executable, "-m", "gunicorn", "-w", "1", "-b", "127.0.0.1:{port}", "tally:app")
+    tally = services.start(command, "--snapshot", "http", project=services.project("tally.py"))
+    started = time.monotonic() + limits.WORKERS_START_SECONDS
+    fill(tally, "/")
+    master = psutil.Process(tally.settled().replicas[1].app_pid)
+    eventually(lambda: time.monotonic() > started, 5, "its start is over")
+    with Client(tally.replica("r2").app_url) as slow:
+        slow.connection.send(b"GET / HTTP/1.1\r\n")
+        master.send_signal(signal.SIGTTIN)
+        eventually(lambda: states(tally, "/")[1] == 0, 20, "the new worker answers")
+        tally.stop()
+    tally = services.start(command, "--snapshot", "http", project=services.project())
+    assert states(tally, "/") == [WRITES] * 3
 
 
 def all_listen(cluster: Cluster) -> bool:

@@ -261,7 +261,10 @@ def copy(
     kept = saving(config)
     if kept is None and not order.base.slot:
         retire(Path(config.data_dir) / "snapshots")
-    return Copy(order, mesh, process, options, kept, world, observe)
+    made = Copy(order, mesh, process, options, kept, world, observe)
+    if made.checkpoints and config.state == "volatile" and isinstance(process, ChildService):
+        made.checkpoints.has_new_worker = process.has_new_worker
+    return made
 
 
 def places(config: SidecarConfig) -> re.Pattern[bytes] | None:

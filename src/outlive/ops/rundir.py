@@ -27,7 +27,7 @@ import msgspec
 
 from outlive.durable import remove_tree, replace_file
 from outlive.errors import IdentityRefused, Misuse, NetworkRefused, StorageBroken
-from outlive.ops.version import ALIKE_MAX, Stopped, Version, drop_place, requests_at_stake
+from outlive.ops.version import ALIKE_MAX, Stopped, Version, drop_place, most_alike, requests_at_stake
 from outlive.storage import Identity
 from outlive.storage.identity import STORE_NAME
 from outlive.storage.room import drop_ballast
@@ -193,8 +193,10 @@ class RunDirectory:
             )
         if all(replica.snapshot() for replica in replicas):
             self.kept = self._copy_logs(replicas)
-            for replica in replicas[1:]:
-                replica.take_snapshot_of(replicas[0])
+            source = most_alike(replicas)
+            for replica in replicas:
+                if replica != source:
+                    replica.take_snapshot_of(source)
             for replica in replicas:
                 replica.drop_log()
 

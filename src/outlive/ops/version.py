@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import itertools
 import shlex
 import shutil
 from collections.abc import Iterator, Sequence
@@ -19,7 +20,8 @@ from typing import NamedTuple
 import msgspec
 
 from outlive.consensus.core import Persist
-from outlive.durable import fsync_path, remove_tree
+from outlive.durable import empty_directory, fsync_path, remove_tree
+from outlive.replica.difference import differences
 from outlive.replica.place import Place
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME, claimed_mode
@@ -138,6 +140,20 @@ def drop_place(home: Path, old_project: Path) -> None:
     if (home / "place").exists() and Place(home / "place", old_project).strays():
         remove_tree(home / "app")
     remove_tree(home / "place")
+
+
+def most_alike(replicas: Sequence[Stopped]) -> Stopped:
+    """Return the replica whose newest snapshot differs least from the others'. The first may be the one that parted."""
+    distance = dict.fromkeys(replicas, 0)
+    held = [(replica, snapshot) for replica in replicas if (snapshot := replica.snapshot())]
+    for (one, ours), (other, theirs) in itertools.combinations(held, 2):
+        room = one.directory / "comparing"
+        empty_directory(room)
+        count = sum(1 for _ in differences(ours, theirs, room))
+        remove_tree(room)
+        distance[one] += count
+        distance[other] += count
+    return min(replicas, key=distance.__getitem__)
 
 
 def requests_at_stake(replicas: Sequence[Stopped]) -> int:

@@ -20,7 +20,7 @@ from typing import NamedTuple
 import structlog
 
 from outlive import limits
-from outlive.errors import OutliveError
+from outlive.errors import Misbehaviour, OutliveError
 from outlive.replica.apply import Applier, Mark
 from outlive.replica.drivers import StateDriver
 from outlive.replica.notes import FOR_EVER
@@ -79,6 +79,8 @@ class Checkpoints:
         self.on_taken: Callable[[Snapshot], None] = lambda snapshot: None
         self.is_dying: Callable[[], bool] = lambda: False
         """Whether the service has ended, or has replaced itself: then the state that it gave may be empty."""
+        self.has_new_worker: Callable[[], bool] | None = None
+        """Asked where the state is in memory, of which such a worker has none. Blocks."""
         self.samples: Samples | None = None
         self.version = ""
         """Of the service. With the samples, it is what a read-back needs to know of a snapshot."""
@@ -165,6 +167,8 @@ class Checkpoints:
             finally:
                 self._held_seconds = loop.time() - since
                 self._applier.resume(stretch)
+            if self.has_new_worker is not None and await asyncio.to_thread(self.has_new_worker):
+                raise Misbehaviour("the service has a new worker, which may be empty", "`outlive kill` it, not reload")
             chunks = await asyncio.to_thread(_write_sessions, writer, sessions)
             # A neighbour that was restarted while it was read is found out by then.
             await asyncio.sleep(2 * limits.NEIGHBOUR_WATCH_SECONDS)

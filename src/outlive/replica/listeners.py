@@ -9,8 +9,9 @@ end when their work is done, hold none.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 import psutil
 
@@ -40,6 +41,23 @@ def listening(pids: Iterable[int]) -> dict[int, set[Address]]:
         else:
             found[pid] |= {tuple(one.laddr) for one in connections if one.status == psutil.CONN_LISTEN}
     return {pid: places for pid, places in found.items() if places}
+
+
+def has_late_sibling(servers: Collection[int], since: float) -> bool:
+    """Say whether a server that forks its workers has started another one since that time. Blocks.
+
+    In a graceful reload the new worker, which is empty, answers while the old one still lives.
+    """
+    with contextlib.suppress(psutil.Error):  # one has ended, which `Lives` tells
+        masters = {psutil.Process(pid).ppid() for pid in servers} & {*servers}
+        children = [child for pid in masters for child in psutil.Process(pid).children() if child.pid not in servers]
+        return bool(listening(child.pid for child in children if _started_at(child.pid) > since))
+    return False
+
+
+def _started_at(pid: int) -> float:
+    """Return when a process started, by CLOCK_BOOTTIME."""
+    return int(_stat(pid)[_STARTED]) / os.sysconf("SC_CLK_TCK")
 
 
 class Lives:
@@ -100,6 +118,6 @@ def _stat(pid: int) -> list[bytes]:
         return [b"X", *[b"0"] * _STACK]
 
 
-_STATE, _FLAGS, _STACK = 0, 6, 25
+_STATE, _FLAGS, _STARTED, _STACK = 0, 6, 19, 25
 _PF_EXITING = 4
 """A flag of the kernel's (include/linux/sched.h), set before a process lets go of its files."""

@@ -20,6 +20,7 @@ import re
 from collections import deque
 from collections.abc import Callable
 
+from outlive import limits
 from outlive.ordering import Ordering
 from outlive.protocols.canonical import delivery_bytes, read_bytes
 from outlive.protocols.fields import SAFE_METHODS
@@ -121,7 +122,7 @@ class Reads:
         exclusive: bool,
     ) -> None:
         self.on_read: Callable[[Call], None] = lambda call: None
-        """Told of each read that the service answers with 200."""
+        """Told of each read that the service answers with 200, and soon."""
         self._ordering = ordering
         self._applier = applier
         self._agreement = applier.majority.agreement
@@ -237,14 +238,16 @@ class Reads:
         self._applier.holds += self._exclusive
         data = read_bytes(read.call.head, read.index, read.call.body)
         wanted = functools.partial(self._open.__contains__, read)
-        self._pool.call(data, read.call.method, lambda answer: self._on_answer(read, answer), wanted)
+        sent_at = self._loop.time()
+        self._pool.call(data, read.call.method, lambda answer: self._on_answer(read, answer, sent_at), wanted)
 
-    def _on_answer(self, read: Read, answer: Answer) -> None:
+    def _on_answer(self, read: Read, answer: Answer, sent_at: float) -> None:
         read.index = max(read.index, self._applier.last_sent)  # the service may have shown what it is just doing
         self._applier.holds -= self._exclusive
         if self._exclusive:
             self._applier.advance()  # first: whoever is answered may come with another read at once
-        if isinstance(answer, Outcome) and answer.status == 200:
+        quick = self._loop.time() - sent_at < limits.SAMPLE_SECONDS_MAX
+        if quick and isinstance(answer, Outcome) and answer.status == 200:
             self.on_read(read.call)
         self._conclude(read, answer)
 

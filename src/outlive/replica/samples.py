@@ -56,7 +56,7 @@ class Samples:
 
     def take(self, index: Index) -> tuple[Sample, ...]:
         """Return the reads that the service, which rests at `index`, answers the same twice. Blocks."""
-        samples, until = [], time.monotonic() + limits.SAMPLE_SECONDS_MAX
+        samples, until = [], time.monotonic() + limits.SAMPLING_SECONDS_MAX
         for line, head in reversed((self._recent | self._untold).items()):
             if self._is_ignored(_place(head)) or time.monotonic() > until:
                 continue

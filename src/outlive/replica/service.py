@@ -18,6 +18,7 @@ import math
 import os
 import signal
 import subprocess
+import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Protocol
 
@@ -27,7 +28,7 @@ from outlive import limits
 from outlive.addresses import Address, join_address, split_address
 from outlive.errors import Misuse, NetworkRefused
 from outlive.replica.heartbeat import LOOK_SECONDS, lack, listens
-from outlive.replica.listeners import UNSEEN, Lives, listening
+from outlive.replica.listeners import UNSEEN, Lives, has_late_sibling, listening
 from outlive.replica.place import Place
 from outlive.replica.processes import MARK, Processes
 
@@ -116,6 +117,8 @@ class ChildService:
         self._start_seconds = start_seconds
         self._process: asyncio.subprocess.Process | None = None
         self._lives = Lives()
+        self._servers: list[int] = []
+        self._up_at = 0.0
 
     async def start_fresh(self, prepare: Prepare | None = None, *, anew: bool = False) -> None:
         """Start the process again, ever later while it keeps dying or does not get ready."""
@@ -132,6 +135,7 @@ class ChildService:
                 for pid in places if self._in_memory else servers:
                     self._lives.add(pid)
                 self._lives.settle()
+                self._servers, self._up_at = servers, time.clock_gettime(time.CLOCK_BOOTTIME)
                 return
             self._tell_not_up(attempt, lacking, await self._elsewhere(places))
 
@@ -173,6 +177,10 @@ class ChildService:
     def is_dying(self) -> bool:
         """Say whether one of its processes has died, or is just about to."""
         return self._lives.any_dying()
+
+    def has_new_worker(self) -> bool:
+        """Say whether a worker has come that was not there from the start. Blocks."""
+        return has_late_sibling(self._servers, self._up_at + limits.WORKERS_START_SECONDS)
 
     async def wait_ended(self) -> None:
         """Return once the process has died, or another that held the service's socket."""
