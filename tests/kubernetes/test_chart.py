@@ -82,7 +82,17 @@ def test_the_five_tests_of_k8shmir_and_then_other_numbers_of_replicas(kube: Kube
         release.kubectl(f"scale statefulset k8shmir --replicas={count}")
         assert {row["name"] for row in release.whole(count)} == members
         assert read(release.url).value == total
+    assert_no_second_cluster(release)
     release.uninstall()
+
+
+def assert_no_second_cluster(release: Release) -> None:
+    """The first pod comes back alone and empty, while the second one's claim has the data."""
+    release.kubectl("scale statefulset k8shmir --replicas=0")
+    release.kubectl("delete pvc data-k8shmir-0")
+    release.kubectl("scale statefulset k8shmir --replicas=1")
+    eventually(lambda: release.pods().get("k8shmir-0", {}).get("status", {}).get("phase") == "Running", 120, "it runs")
+    eventually(lambda: "data-k8shmir-1 may hold the data" in release.kubectl("logs k8shmir-0"), 120, "it waits")
 
 
 def titles(url: str) -> list[int]:

@@ -110,7 +110,7 @@ def test_two_empty_disks_found_no_second_cluster_and_join_the_rescued_one(hosts:
 
 
 @pytest.mark.slow
-def test_who_is_refused_is_told_why(hosts: Hosts, outlive: Outlive) -> None:
+def test_who_is_refused_is_told_why(hosts: Hosts, outlive: Outlive, monkeypatch: pytest.MonkeyPatch) -> None:
     assert read(hosts.url(3)).value == 1
     hosts.start(4, NAME=f"{hosts.net}.3")
     hosts.says(4, "does not lead to this host")
@@ -129,6 +129,10 @@ def test_who_is_refused_is_told_why(hosts: Hosts, outlive: Outlive) -> None:
     hosts.kill(3, disk=True)
     hosts.start(3, VERSION="2")
     hosts.says(3, "the cluster runs another version")
+    hosts.kill(3)
+    monkeypatch.setenv("OUTLIVE_CONSENSUS", "raft")
+    hosts.start(3)
+    hosts.says(3, "the cluster orders by paxos")
 
 
 @pytest.mark.slow

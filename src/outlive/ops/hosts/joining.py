@@ -64,6 +64,8 @@ def _refuse_misfit(host: HostConfig, own: Row, seated: Sequence[Row]) -> None:
         other_way = "" if by_files else f"; if its version answers old requests alike, {KEEP_LOG}"
         raise Misuse(what, f"give this host the same{other_way}")
     for row in seated:
+        if (consensus := row.get("consensus", own["consensus"])) != own["consensus"]:
+            raise Misuse(f"the cluster orders by {consensus}", "give this host the same `consensus`")
         if 0 < len(row["hosts"]) < 3 and host.name not in row["hosts"]:
             what = f"{row['host']} does not list this host, so it would found a second cluster if it lost its disk"
             raise Misuse(what, NEW_SETTINGS)

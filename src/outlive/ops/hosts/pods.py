@@ -17,7 +17,7 @@ from outlive import limits
 from outlive.addresses import split_address
 from outlive.config import HostConfig
 from outlive.consensus.core import Change
-from outlive.errors import OutliveError
+from outlive.errors import Misuse, OutliveError
 from outlive.ops.hosts.kubernetes import Kubernetes, Object
 from outlive.ordering import Ordering
 from outlive.transport import Transport
@@ -46,6 +46,12 @@ class Pods:
     async def hosts(self) -> list[str]:
         """Return the names of the hosts that there should be. Raises OutliveError."""
         return [f"{pod}.{self._domain}" for pod in await self._wanted()]
+
+    async def refuse_resting_claims(self, founders: int) -> None:
+        """Raise Misuse if a pod that is scaled away has a claim. It may hold the cluster, and would bring it back."""
+        for name in (f"data-{self._set}-{ordinal}" for ordinal in range(founders, limits.REPLICAS_MAX)):
+            if await self._api.get(CLAIMS, name):
+                raise Misuse(f"claim {name} may hold the data", "scale up to its pod, or delete it to begin anew")
 
     async def leave(self, ordering: Ordering, me: ReplicaId) -> None:
         """Leave the cluster if the set was scaled down below this pod. Scaling to 0 only stops it."""

@@ -71,6 +71,7 @@ class Host:
                 self._put_aside("app", "place")  # a `contract` service would be believed, with another history
             self._layout, self._served = settings.lay_out(self._run, self._seat)
         self._facts = {"version": __version__, "rules": self._served.rules, "hosts": self._run.host.hosts}
+        self._facts["consensus"] = self._run.consensus
 
     async def live(self) -> int:
         """Join if need be, and serve."""
@@ -112,6 +113,8 @@ class Host:
             if self._pods is not None:
                 self._hosts = await self._pods.hosts()
             seat = await joining.try_to_join(self._seat, self._run.host, self._hosts, self._others)
+            if self._pods is not None and seat.replica == 1:  # it is about to found the cluster
+                await self._pods.refuse_resting_claims(len(seat.founders))
         except OutliveError as error:
             if error.what != self._waits_for:
                 log.info("waits to join", why=error.what, hint=error.hint)
