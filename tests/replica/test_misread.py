@@ -6,7 +6,7 @@ from pathlib import Path
 
 from outlive.replica.difference import Difference
 from outlive.replica.misread import KeptMisread, Misread
-from outlive.replica.samples import ANSWER
+from outlive.replica.samples import ANSWER, NO_ANSWER
 
 WRONG = Misread("one", Difference("GET /notes/1", ANSWER, ""))
 
@@ -21,5 +21,5 @@ def test_it_outlives_a_restart_but_not_a_new_version_or_an_ignore(tmp_path: Path
 
 def test_a_read_without_an_answer_does_not_count(tmp_path: Path) -> None:
     kept = KeptMisread(tmp_path / "misread.json", "one", [])
-    kept.learn(Misread("one", Difference("GET /notes/1", "which gets no answer", "")))
+    kept.learn(Misread("one", Difference("GET /notes/1", NO_ANSWER, "")))
     assert kept.found is None

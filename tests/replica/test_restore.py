@@ -21,10 +21,10 @@ from outlive.replica.notes import Resume, Unrepeatable
 from outlive.replica.place import Place
 from outlive.replica.processes import processes_of
 from outlive.replica.recovery import Recovery
-from outlive.replica.restore import Restorer
+from outlive.replica.restore import Doubt, RestoreFailed, Restorer
 from outlive.replica.service import ChildService
 from outlive.replica.upstream import Upstream
-from outlive.storage.snapshots import SnapshotStore
+from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Batch, ReplicaId, Slot
 
 
@@ -333,3 +333,20 @@ async def test_a_rebuild_that_the_log_asks_for_during_a_start_is_not_forgotten(c
         await until(lambda: again.recovery.ready)
     finally:
         await again.close()
+
+
+async def test_a_snapshot_in_slight_doubt_is_used_once_the_earlier_one_has_failed(tmp_path: Path) -> None:
+    store, ordering = SnapshotStore(tmp_path, CLUSTER), MemoryOrdering([batch_of(command(n)) for n in range(30)])
+    old, new = made(store, 10), made(store, 20)
+    ordering.trim(ordering.base_at(10))
+
+    async def read_back(snapshot: Snapshot) -> Doubt:
+        return Doubt("it differs", certain=snapshot is old)
+
+    restorer = Restorer(store, DirectoryDriver(tmp_path), ordering, _nobody, read_back)
+    for snapshot in (new, old):
+        assert await restorer.newest() is snapshot
+        with pytest.raises(RestoreFailed):
+            await restorer.confirm(snapshot)
+    assert await restorer.newest() is new
+    await restorer.confirm(new)

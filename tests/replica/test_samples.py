@@ -13,7 +13,7 @@ from tests.replica.parts import Request, TinyService, http
 from tests.storage.made import CLUSTER, made
 
 from outlive import limits
-from outlive.replica.samples import ANSWER, KEY_ORDER, Samples
+from outlive.replica.samples import ANSWER, KEY_ORDER, NO_ANSWER, Samples
 from outlive.storage.snapshots import SnapshotStore
 from outlive.types import Call
 
@@ -38,7 +38,7 @@ async def pages() -> AsyncIterator[Pages]:
 
 
 def get(target: str) -> Call:
-    return Call(b"GET", f"GET {target} HTTP/1.1\r\nHost: service\r\n".encode(), b"")
+    return Call(b"GET", f"GET {target} HTTP/1.1\r\nHost: service\r\nAccept-Encoding: gzip\r\n".encode(), b"")
 
 
 def test_peers_are_told_once_of_the_newest_reads() -> None:
@@ -53,11 +53,18 @@ async def test_only_steady_answers_become_samples(pages: Pages) -> None:
     samples = Samples(pages.address, ["GET /metrics"])
     samples.hear(get(target).head for target in ("/stock", "/silent", "/chance", "/metrics?all"))
     assert [sample.head for sample in await asyncio.to_thread(samples.take, 1)] == [get("/stock").head]
+    assert not any("accept-encoding" in request.fields for request in pages.got)
 
 
 @pytest.mark.parametrize(
     ("body", "status", "differs"),
-    [(b'{"b":2,"a":1}', 200, KEY_ORDER), (b"expired", 401, None), (b'{"a": 1}', 200, ANSWER), (b"", 404, ANSWER)],
+    [
+        (b'{"b":2,"a":1}', 200, KEY_ORDER),
+        (b"expired", 401, None),
+        (b'{"a": 1}', 200, ANSWER),
+        (b"", 404, ANSWER),
+        (b"loading", 503, NO_ANSWER),
+    ],
 )
 async def test_another_answer_is_named(
     pages: Pages, tmp_path: Path, body: bytes, status: int, differs: str | None

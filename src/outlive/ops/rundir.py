@@ -20,6 +20,7 @@ import itertools
 import os
 import shutil
 import uuid
+from collections.abc import Sequence
 from pathlib import Path
 from typing import IO
 
@@ -158,17 +159,19 @@ class RunDirectory:
             raise Misuse(what, f"add --files {cluster.files}, as before; --fresh drops what they have")
         return msgspec.structs.replace(cluster, files=files)
 
-    def admit(self, cluster: ClusterInfo, version: Version, *, keep_log: bool = False) -> ClusterInfo:
+    def admit(
+        self, cluster: ClusterInfo, version: Version, *, keep_log: bool = False, ignored: Sequence[str] = ()
+    ) -> ClusterInfo:
         """The cluster, with this version of the service on record from now on.
 
         Raises IdentityRefused if requests that another one answered may have to be executed again, unless the user says
-        by `keep_log` that this makes no difference.
+        by `keep_log` that this makes no difference. `ignored` are places in which snapshots may differ.
         """
         if cluster.versions[:1] == [version]:
             return cluster
         alike = [one for one in cluster.versions if one != version]
         if alike == cluster.versions and alike and not keep_log:
-            self._close_log(cluster, alike[0].change_to(version))
+            self._close_log(cluster, alike[0].change_to(version), ignored)
             alike = []
         for home in self.path.glob("r[0-9]*"):
             drop_place(home, self.project)
@@ -176,7 +179,7 @@ class RunDirectory:
         self.remember(cluster)
         return cluster
 
-    def _close_log(self, cluster: ClusterInfo, change: str) -> None:
+    def _close_log(self, cluster: ClusterInfo, change: str, ignored: Sequence[str]) -> None:
         """Leave only snapshots of what another version was asked; all as it was is kept beside them."""
         if cluster.snapshots_doubted:
             raise IdentityRefused(
@@ -193,7 +196,7 @@ class RunDirectory:
             )
         if all(replica.snapshot() for replica in replicas):
             self.kept = self._copy_logs(replicas)
-            source = most_alike(replicas)
+            source = most_alike(replicas, ignored)
             for replica in replicas:
                 if replica != source:
                     replica.take_snapshot_of(source)

@@ -84,7 +84,9 @@ class Supervisor:
             self._cluster = cluster
         else:
             # By files, nothing that was answered is executed again.
-            self._cluster = directory.admit(cluster, version, keep_log=keep_log or bool(run.files))
+            self._cluster = directory.admit(
+                cluster, version, keep_log=keep_log or bool(run.files), ignored=run.snapshot.ignore
+            )
         if run.files and not cluster.versions:
             display.note(f"a new cluster begins with a copy of {run.files}, and keeps its data in {directory.path}")
         if directory.kept is not None:

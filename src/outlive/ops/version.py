@@ -21,7 +21,7 @@ import msgspec
 
 from outlive.consensus.core import Persist
 from outlive.durable import empty_directory, fsync_path, remove_tree
-from outlive.replica.difference import differences
+from outlive.replica.difference import first_difference
 from outlive.replica.place import Place
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME, claimed_mode
@@ -45,7 +45,7 @@ class Version(msgspec.Struct, frozen=True):
     @property
     def digest(self) -> str:
         """Stands for all of it."""
-        return hashlib.sha256(msgspec.json.encode(self, order="deterministic")).hexdigest()
+        return hashlib.sha256(msgspec.json.encode(self)).hexdigest()
 
     def change_to(self, other: Version) -> str:
         """Say what is different in `other`."""
@@ -142,17 +142,17 @@ def drop_place(home: Path, old_project: Path) -> None:
     remove_tree(home / "place")
 
 
-def most_alike(replicas: Sequence[Stopped]) -> Stopped:
-    """Return the replica whose newest snapshot differs least from the others'. The first may be the one that parted."""
+def most_alike(replicas: Sequence[Stopped], ignored: Sequence[str]) -> Stopped:
+    """Return the replica whose newest snapshot equals most of the others'. The first may be the one that parted."""
     distance = dict.fromkeys(replicas, 0)
     held = [(replica, snapshot) for replica in replicas if (snapshot := replica.snapshot())]
     for (one, ours), (other, theirs) in itertools.combinations(held, 2):
         room = one.directory / "comparing"
         empty_directory(room)
-        count = sum(1 for _ in differences(ours, theirs, room))
+        differ = first_difference(ours, theirs, room, ignored) is not None
         remove_tree(room)
-        distance[one] += count
-        distance[other] += count
+        distance[one] += differ
+        distance[other] += differ
     return min(replicas, key=distance.__getitem__)
 
 

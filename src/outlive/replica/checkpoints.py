@@ -161,8 +161,9 @@ class Checkpoints:
         try:
             try:
                 writer = await asyncio.to_thread(self._store.writer)
-                samples = await asyncio.to_thread(self.samples.take, facts.base.index) if self.samples else ()
                 service = await asyncio.to_thread(_capture, self._driver, writer)
+                # Only now: a service that closes its database after an answer would disturb the capture.
+                samples = await asyncio.to_thread(self.samples.take, facts.base.index) if self.samples else ()
                 sessions = self._applier.sessions.dump()
             finally:
                 self._held_seconds = loop.time() - since

@@ -17,7 +17,7 @@ import json
 import re
 import sqlite3
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -85,6 +85,11 @@ def differences(one: Snapshot, other: Snapshot, room: Path) -> Iterator[Differen
             with place.open("wb") as file:
                 file.writelines(snapshot.service())
     yield from _of_directories(*places) if places[0].is_dir() else _of_files("", *places)
+
+
+def first_difference(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> Difference | None:
+    """Return the first of the `differences` that no pattern in `ignored` names."""
+    return next((place for place in differences(one, other, room) if not any(map(place.is_within, ignored))), None)
 
 
 # --- files -----------------------------------------------------------------------------------------------------------

@@ -66,6 +66,8 @@ class Restorer:
         self._read_back = read_back
         self._failure = ""
         self._failed_at: Slot = 0
+        self._all_failed = False
+        """Every snapshot here was given up in this start, so an earlier one is no way out."""
         self.tried: Counter[bytes] = Counter()
         """How often each snapshot was put into a service since one last served."""
 
@@ -82,6 +84,7 @@ class Restorer:
             if (0 if snapshot is None else snapshot.slot) >= begin:
                 break
             if self._store.reconsider():
+                self._all_failed = True
                 continue  # what the service refused is all there is
             log.warning("no snapshot here for the beginning of the log", slot=begin)
             await self._obtain(begin)
@@ -117,12 +120,14 @@ class Restorer:
             raise RestoreFailed(doubt.why)
         if doubt is not None:
             log.warning(UNCONFIRMED, index=snapshot.index, why=doubt.why, hint=UNCONFIRMED_HINT)
+        self._all_failed = False
         if snapshot.slot >= self._failed_at:
             self._failure = ""
 
     def _can_start_before(self, snapshot: Snapshot) -> bool:
         begin = self._ordering.base.slot
-        return not begin or any(begin <= other.slot < snapshot.slot for other in self._store.held)
+        earlier = any(begin <= other.slot < snapshot.slot for other in self._store.held)
+        return not begin or (earlier and not self._all_failed)
 
     def _give_up(self, snapshot: Snapshot, why: str) -> None:
         self._failure, self._failed_at = why, max(self._failed_at, snapshot.slot)

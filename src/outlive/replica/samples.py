@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import http.client
 import json
+import re
 import socket
 import time
 from collections.abc import Iterable, Sequence
@@ -23,9 +24,12 @@ from outlive.replica.difference import Difference
 from outlive.storage.snapshots import HASH_BYTES, Sample, Snapshot, chunk_hash
 from outlive.types import Call, Index
 
-ANSWER, KEY_ORDER = "its answer", "the order of its keys"
-_TURNED_AWAY = (401, 403, 429)
+ANSWER, KEY_ORDER, NO_ANSWER = "its answer", "the order of its keys", "which gets no answer"
+_TURNED_AWAY = (302, 303, 307, 401, 403, 429)
 """A session may have expired since, which says nothing of the state."""
+_NOT_UP = (0, 502, 503, 504)
+_ENCODINGS = re.compile(rb"^accept-encoding:.*\n", re.IGNORECASE | re.MULTILINE)
+"""Left out, since gzip writes the time into what it packs."""
 
 
 class Samples:
@@ -76,7 +80,7 @@ class Samples:
             status, digest = self._ask(read_bytes(head, snapshot.index, b""), limits.STATE_SILENCE_SECONDS_MAX)
             if status not in _TURNED_AWAY and (status, digest) != (200, expected):
                 reordered = status == 200 and digest[HASH_BYTES:] == expected[HASH_BYTES:]
-                place = _place(head, KEY_ORDER if reordered else ANSWER if status else "which gets no answer")
+                place = _place(head, KEY_ORDER if reordered else NO_ANSWER if status in _NOT_UP else ANSWER)
                 if not self._is_ignored(place):
                     return place
         return None
@@ -89,7 +93,7 @@ class Samples:
         until, body = time.monotonic() + seconds, b""
         try:
             with socket.create_connection(self._address, seconds) as connection:
-                connection.sendall(request)
+                connection.sendall(_ENCODINGS.sub(b"", request))
                 with http.client.HTTPResponse(connection) as response:
                     response.begin()
                     while piece := response.read1(limits.SAMPLE_BODY_BYTES_MAX - len(body)):

@@ -32,7 +32,7 @@ from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered, OrderingStatus
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applier
-from outlive.replica.difference import Difference, differences
+from outlive.replica.difference import Difference, first_difference
 from outlive.replica.drivers import StateDriver
 from outlive.replica.majority import Majority, MajorityOptions
 from outlive.replica.recovery import Recovery
@@ -160,8 +160,7 @@ class StandIn:
 
     def between(self, one: Snapshot, other: Snapshot) -> Difference | None:
         """Return the first place in which the service's states in two snapshots differ."""
-        found = differences(one, other, self.room())
-        return next((place for place in found if not any(map(place.is_within, self._ignored))), None)
+        return first_difference(one, other, self.room(), self._ignored)
 
     def find_nothing(self) -> None:
         """Raise Misbehaviour if there is a state to be had before any stand-in was started.
