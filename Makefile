@@ -11,7 +11,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 # Clusters are many processes, and each would compile all modules anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo chat chat-classic chat-chaos test test-slow test-all verify static outlive-static format lint types imports fix sim torture bench recovery lock clean
+.PHONY: help demo chat chat-classic chat-chaos test test-slow test-all verify static outlive-static format lint types imports fix sim sim-seeds sim-planted torture bench recovery lock clean
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
 
@@ -31,7 +31,7 @@ chat-classic: ## run the chat on Kafka, RabbitMQ, Redis, PostgreSQL, until Ctrl-
 
 test: $(INSTALLED) ## run all tests but the slow ones, in under 10 minutes (TESTS=... names some, slow ones too)
 	@.ci/ensure node $(if $(TESTS),nft strace ip)
-	$(BIN)/python -m pytest $(or $(TESTS),-m "not slow" --numprocesses 2 --dist loadgroup)
+	$(BIN)/python -m pytest $(or $(TESTS),-m "not slow" --numprocesses 3 --dist loadgroup)
 
 test-slow: $(INSTALLED) ## run what `make test` leaves out: chaos, faults, Kubernetes, and the chat with its servers and browsers
 	@.ci/ensure node nft strace ip
@@ -67,10 +67,14 @@ fix: $(INSTALLED) ## format, and correct what ruff can
 	$(BIN)/ruff format .
 	$(MAKE) -C apps/chat fix
 
-sim: $(INSTALLED) ## simulate SEEDS clusters of each core under faults (150), and see that planted bugs are caught
+sim: sim-seeds sim-planted ## simulate SEEDS clusters of each core under faults (150), and see that planted bugs are caught
+
+sim-seeds: $(INSTALLED)
 	$(BIN)/outlive sim --core paxos --seeds $(SEEDS)
 	$(BIN)/outlive sim --core raft --seeds $(SEEDS)
 	$(BIN)/outlive sim --files --seeds $(SEEDS)
+
+sim-planted: $(INSTALLED)
 	$(BIN)/python -m pytest -m slow --numprocesses 2 tests/sim
 
 recovery: $(INSTALLED) ## measure checkpoints, catch-up, fail-over and growth (20 minutes; RECOVERY=... names some)

@@ -1,4 +1,4 @@
-"""How `make test` shares the tests between its two workers."""
+"""How `make test` shares the tests among its workers: three for two cores, since they often wait."""
 
 from __future__ import annotations
 
