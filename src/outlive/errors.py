@@ -52,6 +52,14 @@ class StorageBroken(Broken):
     exit_code = 4
 
 
+class LogsDiffer(StorageBroken):
+    """A peer's log contradicts this one. That takes more disks that lost writes than a majority can bear."""
+
+    def __init__(self, what: str) -> None:
+        hint = "disks were set back: compare the copies by hand, then let those that are wrong rejoin as new members"
+        super().__init__(what, hint)
+
+
 class NetworkRefused(Misuse):
     """An address can't be listened on or reached."""
 

@@ -146,8 +146,12 @@ def test_a_disk_set_back_unseen_parts_no_copies_in_silence(tmp_path: Path, conse
         lab.ready(2, 3)
         write(lab, 3, 40)
         lab.signal(1, signal.SIGCONT)
-        assert lab.exit_code(1) == StorageBroken.exit_code
-        assert "most replicas have another log than this one" in lab.log(1)
+        # Replica 1 turns replica 2 away. That leaves one against one, and whichever notices it first ends.
+        ended = eventually(lambda: {1, 3} - set(lab.running()), 30, "one of the two sides ends")
+        for number in ended:
+            assert lab.exit_code(number) == StorageBroken.exit_code
+            assert "another log than this one" in lab.log(number)
+        assert not lab.troubles()
 
 
 def write(lab: Lab, number: int, count: int) -> None:

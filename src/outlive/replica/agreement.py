@@ -35,7 +35,7 @@ from typing import NamedTuple, Protocol
 import structlog
 
 from outlive import limits
-from outlive.errors import Misbehaviour, StorageBroken
+from outlive.errors import LogsDiffer, Misbehaviour
 from outlive.replica.answers import (
     DIGEST_BYTES,
     NOT_EXECUTED,
@@ -57,7 +57,6 @@ from outlive.types import Index, ReplicaId
 log = structlog.get_logger(room="replica")
 
 LEFT_OUT = "a command that failed at most copies is left out here: what it changed before it failed is missing"
-OTHER_LOG = "disks were set back: compare the copies by hand, then let those that are wrong rejoin as new members"
 
 
 class ReadLog(Protocol):
@@ -294,13 +293,13 @@ class Agreement:
         return of_other_requests(told.run(first, last), self._ledger.run(first, last))
 
     def _ignore(self, peer: Peer) -> None:
-        """Go on without a peer that has another log. Raises StorageBroken if no majority may have the same as we."""
+        """Go on without a peer that has another log. Raises LogsDiffer if no majority may have the same as we."""
         peer.told = Ledger(peer.agreed + 1)
         electorate = self._ahead.electorate
         others = {replica for replica, one in self._peers.items() if one.has_other_log}
         company = [voter for voter in electorate.voters if voter not in others and self._is_here(voter)]
         if len(company) < electorate.majority:
-            raise StorageBroken(f"most replicas have another log than this one, up to command {self.agreed}", OTHER_LOG)
+            raise LogsDiffer(f"most replicas have another log than this one, up to command {self.agreed}")
 
     def _may_ask(self) -> bool:
         """Say whether it is not just now that somebody was asked: all who know more tell so with each message."""

@@ -8,6 +8,7 @@ from tests.consensus.conversation import ballot, members, vote
 from outlive import limits
 from outlive.consensus.core import Recovered
 from outlive.consensus.raft.log import Changes, Log
+from outlive.errors import LogsDiffer
 from outlive.types import NO_BALLOT, NO_BASE, NOOP, Base, Slot, Vote
 
 
@@ -203,5 +204,5 @@ def test_what_was_appended_and_cut_off_at_once_is_never_persisted() -> None:
 
 
 def test_terms_only_rise_along_a_log() -> None:
-    with pytest.raises(AssertionError):
+    with pytest.raises(LogsDiffer, match="slot 2 is of an earlier term"):
         log_of(2).append(entry(1))

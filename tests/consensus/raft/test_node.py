@@ -12,6 +12,7 @@ from outlive import limits
 from outlive.consensus.core import Change, ChangeRequested, Persist, Persisted, Proposed, Send
 from outlive.consensus.messages import Forward, Learn, Learned, Message, ReadQuery, TakeOver
 from outlive.consensus.raft import messages as m
+from outlive.errors import LogsDiffer
 from outlive.storage.memory import MemoryStore
 from outlive.types import NOOP, ReplicaId, Vote
 
@@ -63,9 +64,9 @@ def test_votes_of_an_earlier_term_are_not_counted() -> None:
     assert not net[ONE].leads
 
 
-def test_two_leaders_in_one_term_are_a_broken_invariant() -> None:
+def test_two_leaders_in_one_term_show_that_a_disk_was_set_back() -> None:
     net = led()
-    with pytest.raises(AssertionError, match="two leaders in term 1"):
+    with pytest.raises(LogsDiffer, match="both were elected in term 1"):
         net.tell(ONE, TWO, m.Heartbeat(1, 0, 0))
 
 

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from outlive import limits
 from outlive.consensus.core import Recovered
+from outlive.errors import LogsDiffer
 from outlive.types import NOOP, Base, Batch, Membership, Slot, Vote
 
 
@@ -77,7 +78,8 @@ class Log:
 
     def append(self, vote: Vote) -> Slot:
         """Append an entry, and return its slot."""
-        assert vote.ballot.round >= self.last_term, "terms only rise along a log"
+        if vote.ballot.round < self.last_term:  # terms only rise along one log
+            raise LogsDiffer(f"a peer has another log than this one: its slot {self.last + 1} is of an earlier term")
         self._open.append(vote)
         self._changed[self.last] = vote
         return self.last

@@ -18,6 +18,7 @@ from outlive.consensus.quorum import is_quorum
 from outlive.consensus.raft import messages as m
 from outlive.consensus.raft.log import Log
 from outlive.consensus.raft.progress import Replication
+from outlive.errors import LogsDiffer
 from outlive.types import NOOP, Ballot, Base, Batch, Membership, ReplicaId, Slot, Vote
 
 NOBODY = ReplicaId(0)
@@ -211,7 +212,8 @@ class RaftCore(Member):
             self._out.send((leader,), m.HigherTerm(self._term))
             return False
         self._enter_term(term)
-        assert not self._leads(), f"two leaders in term {term}"
+        if self._leads():  # a voter has forgotten its vote, and both leaders may have answered writes
+            raise LogsDiffer(f"replica {leader} has another log than this one: both were elected in term {term}")
         if self._is_candidate_or_leader():
             self._step_down(f"replica {leader} has won term {term}", leader)
         self._election.heard(leader)
