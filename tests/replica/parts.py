@@ -253,6 +253,11 @@ class TinyService:
         self._server = await asyncio.start_server(self._take, sock=listener, start_serving=False)
         await self._server.start_serving()
 
+    def stop_listening(self) -> None:
+        """Refuse new connections, as a process does that is about to end in good order."""
+        assert self._server is not None
+        self._server.close()
+
     async def stop(self) -> None:
         """Die as a process does: no listener, no connection."""
         if self._server is None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
 import signal
 import sys
@@ -14,7 +15,8 @@ import pytest
 from tests.replica.parts import Request, TinyService, free_address, hang, http, until
 
 from outlive import limits
-from outlive.replica.heartbeat import Heartbeat, lack, listens, missing_sign
+from outlive.addresses import split_address
+from outlive.replica.heartbeat import Heartbeat, gives_sign, lack, listens, missing_sign
 
 APP = """
 async def asgi(scope, receive, send):
@@ -109,6 +111,31 @@ async def test_a_service_is_silent_while_it_answers_nothing(
         await until(lambda: not heartbeat.silent)
     assert service.got[0].line == "GET /ready HTTP/1.1"
     assert service.got[0].fields["host"] == service.address
+
+
+async def test_a_service_that_answered_a_call_after_a_missed_sign_can_still_hang(
+    service: TinyService, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SERVICE_SIGN_SECONDS_MAX", 0.05)
+    service.answer = hang
+    heard = never()
+    async with beating(Heartbeat(service.address, "/ready", lambda: True, lambda: heard)) as heartbeat:
+        await until(lambda: heartbeat.silent)
+        heard = asyncio.get_running_loop().time()
+        assert not heartbeat.silent
+        await until(lambda: heartbeat.hung)
+
+
+async def test_a_connection_that_is_reset_at_once_is_a_sign(
+    service: TinyService, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The service has died between our connect and our hang-up. Its process tells of that."""
+
+    def not_connected(_: asyncio.StreamWriter) -> None:
+        raise OSError(errno.ENOTCONN, "not connected")
+
+    monkeypatch.setattr(asyncio.StreamWriter, "write_eof", not_connected)
+    assert await gives_sign(*split_address(service.address), "")
 
 
 async def test_who_has_a_call_under_way_need_not_answer(service: TinyService, monkeypatch: pytest.MonkeyPatch) -> None:

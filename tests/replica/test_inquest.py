@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from tests.replica.alone import Copy
-from tests.replica.parts import Answer, Request, until
+from tests.replica.parts import Answer, Request, http, until
 
 from outlive import limits
 from outlive.replica.notes import SetAside
@@ -73,6 +73,25 @@ async def test_a_command_that_ends_the_service_later_is_named_and_can_be_undone(
     await copy.ready(30)
     assert copy.tiny.bodies() == [b"%d" % number for number in range(1, 31) if number != 7]
     assert copy.majority.rulings.fatal is None
+
+
+async def test_a_command_is_named_after_which_the_service_ends_in_good_order(copy: Copy) -> None:
+    """It stops listening first, so the next command is refused before the end shows."""
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        guilty = request.body == b"2"
+        if guilty:
+            copy.tiny.stop_listening()
+            end_later(copy, 0.05)
+        writer.write(http(b"", 200, b"Connection: close\r\n" * guilty))
+
+    copy.tiny.answer = answer
+    copy.deliver(1, 2, 3)
+    copy.run()
+    await until(lambda: copy.majority.rulings.fatal, 60)
+    fatal = copy.majority.rulings.fatal
+    assert fatal is not None
+    assert (fatal.index, fatal.cause) == (2, "ends later")
 
 
 async def test_whoever_kills_the_service_as_soon_as_it_is_up_has_no_command_blamed(copy: Copy) -> None:

@@ -364,6 +364,23 @@ async def test_of_pipelined_commands_only_the_guilty_one_is_recorded_as_502(pipe
     assert pipelined.tiny.bodies() == [b"%d" % n for n in range(1, 8)]
 
 
+async def test_of_pipelined_commands_only_the_one_that_hangs_is_set_aside() -> None:
+    """Its predecessor's answer may be stuck in the service's buffer."""
+    copy = Copy(depth=4, call_seconds=1.0)
+
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        stuck = request.body == b"2" or copy.applier.in_flight > 1
+        await (hang if stuck else echo)(request, writer)
+
+    copy.tiny.answer = respond
+    copy.ordering.log = [batch_of(command(1), command(2))]
+    copy.run()
+    await copy.ready(2)
+    assert [(letter.index, letter.cause) for letter in copy.applier.sessions.letters.values()] == [(2, "silent")]
+    assert copy.tiny.bodies() == [b"1"]
+    await copy.close()
+
+
 def hangs_up_at(body: bytes) -> Answer:
     async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
         await (hang_up if request.body == body else echo)(request, writer)
@@ -463,6 +480,39 @@ async def test_an_idle_service_without_a_sign_of_life_is_started_anew(
     await until(lambda: copy.process.restarts)
     await copy.ready()
     beating.cancel()
+
+
+async def test_a_service_that_is_busy_with_a_read_is_not_started_anew(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SERVICE_BEAT_SECONDS", 0.01)
+    monkeypatch.setattr(limits, "SERVICE_SIGN_SECONDS_MAX", 0.05)
+    copy.tiny.answer = hang
+    heartbeat = copy.recovery.heartbeat = Heartbeat(copy.tiny.address, "/ready", lambda: copy.pool.busy, lambda: 0.0)
+    beating = asyncio.create_task(heartbeat.run())
+    copy.run()
+    await copy.ready()
+    copy.pool.call(b"GET /slow HTTP/1.1\r\nHost: app\r\n\r\n", b"GET", lambda answer: None)
+    await until(lambda: len(copy.tiny.got) > 2 * limits.SIGNS_MISSED_HUNG)
+    assert (heartbeat.hung, copy.recovery.ready, copy.process.restarts) == (True, False, 0)
+    copy.pool.reset()
+    await until(lambda: copy.process.restarts)
+    beating.cancel()
+
+
+async def test_a_copy_that_fails_for_a_while_where_others_refused_stops_no_writes(copy: Copy) -> None:
+    """Its disk is full, or it is still loading."""
+
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(http(b"", 500 if copy.process.restarts < 3 else 404))
+
+    copy.tiny.answer = respond
+    refused = AnswerDigest()(Outcome(404, b"", b""))
+    copy.majority.agreement.on_message(ReplicaId(2), CODEC.encode(Answers(1, refused, 1, 1, 0, AnswerDigest().kind)))
+    copy.run()
+    copy.deliver(1)
+    await copy.ready(1)
+    assert (copy.process.restarts, copy.majority.rulings.halting) == (3, None)
 
 
 async def test_who_fails_where_others_do_not_gives_up_in_the_end(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -100,6 +100,19 @@ def test_an_idle_service_that_hangs_leaves_the_shared_front_too(services: Servic
     eventually(lambda: is_ready(hung), 20, "it was started anew")
 
 
+def test_a_service_that_hangs_while_clients_only_read_leaves_the_shared_front(services: Services) -> None:
+    """It is never idle, and no write shows that its peers are further."""
+    hung = services.uvicorn("bank", "--ready", "/accounts").replica("r2")
+    assert hung.app_pid is not None
+    with Client(hung.client_url) as client:
+        assert client.ask("GET", "/accounts").status == 200
+        os.kill(hung.app_pid, signal.SIGSTOP)
+        client.connection.request("GET", "/accounts")
+        eventually(lambda: not is_ready(hung), 15, "r2 has left the shared front")
+    os.kill(hung.app_pid, signal.SIGCONT)
+    eventually(lambda: is_ready(hung), 20, "it is back")
+
+
 def test_a_hung_service_leaves_the_shared_front(services: Services) -> None:
     bank = services.uvicorn("bank")
     hung = bank.replica("r2")

@@ -81,7 +81,7 @@ async def _hangs_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) 
             await reader.read(1)
     except TimeoutError:
         return False
-    except ConnectionError:
+    except OSError:  # a reset, or ENOTCONN if that came before the hang-up
         return True
     return True
 
@@ -143,17 +143,16 @@ async def gives_sign(host: str, port: int, path: str) -> bool:
 
 
 class Heartbeat:
-    """Asks an idle service once a second for a sign of life.
+    """Asks a service once a second for a sign of life, if one is `due`.
 
-    `silent` says that it gave none, `hung` that it gave none for so long that it has to be started anew. `idle` says
-    whether it has nothing else to do: who is busy need not answer, and is judged by its calls. `heard_at` tells when it
-    last answered one.
+    `silent` says that it gave none, `hung` that it gave none for so long that it has to be started anew. `heard_at`
+    tells when it last answered a call, which is as good as a sign.
     """
 
-    def __init__(self, address: str, ready: str, idle: Callable[[], bool], heard_at: Callable[[], float]) -> None:
+    def __init__(self, address: str, ready: str, due: Callable[[], bool], heard_at: Callable[[], float]) -> None:
         self._host, self._port = split_address(address)
         self._ready = ready
-        self._idle = idle
+        self._due = due
         self._heard_at = heard_at
         self._loop = asyncio.get_running_loop()
         self.reset()
@@ -181,7 +180,7 @@ class Heartbeat:
         """Ask for ever; ends by being cancelled."""
         while True:
             await asyncio.sleep(limits.SERVICE_BEAT_SECONDS)
-            if self._idle() or self.silent:
+            if self._due() or self.silent:
                 await self._ask()
 
     async def _ask(self) -> None:
@@ -191,8 +190,9 @@ class Heartbeat:
             return  # that was the service before
         if gives_one:
             self._gave_one, self._missed = True, 0
-        elif self._gave_one and (self._idle() or self.silent):
-            self._missed_since = self._missed_since if self._missed else asked_at
+        elif self._gave_one and (self._due() or self.silent):
+            if not self._missed or self._heard_at() > self._missed_since:
+                self._missed, self._missed_since = 0, asked_at
             self._missed += 1
             if self._missed == limits.SIGNS_MISSED_SILENT:
                 log.warning("service is silent", since_seconds=round(self._loop.time() - self._missed_since, 1))

@@ -196,7 +196,7 @@ class Majority:
             self.on_rebuild(Trouble(index, FORGOTTEN if agreed == UNKNOWN else SET_ASIDE))
             return
         status, agreed_status = (int.from_bytes(digest[:2], "big") for digest in (ours, agreed))
-        local = agreed_status < 400 <= status or status == 503 != agreed_status
+        local = agreed_status < 400 <= status or agreed_status < 500 <= status or status == 503 != agreed_status
         answered = self.answered(index)
         command = None if answered is None or not answered.command.method else answered.command
         request, body = (b"", b"") if command is None else (command.head, command.body)

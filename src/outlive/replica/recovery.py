@@ -56,7 +56,7 @@ class Recovery:
     ) -> None:
         self._state: State = "starting"
         self.heartbeat: Heartbeat | None = None
-        """Tells whether the service is silent while it has nothing to do."""
+        """Tells whether the service is silent while it has no command."""
         self.on_ready: Callable[[bool], None] = lambda ready: None
         self.on_single_use: Callable[[], None] = lambda: None
         """Told that the service closes connections without an answer, so that each call needs its own."""
@@ -250,8 +250,8 @@ class Recovery:
             await asyncio.sleep(limits.SWEEP_SECONDS)
 
     async def _hang(self) -> None:
-        """Return once the idle service has to be started anew."""
-        while self.heartbeat is None or not self.heartbeat.hung:
+        """Return once the service has to be started anew. Not while it has a read, which may just take long."""
+        while self.heartbeat is None or not self.heartbeat.hung or self._pool.busy:
             await asyncio.sleep(limits.SWEEP_SECONDS)
 
     async def _barrier(self) -> Slot:
@@ -281,10 +281,13 @@ class Recovery:
         """Judge failed calls; return why the service must be rebuilt, once one can't be settled otherwise."""
         while True:
             failed = await self._failed.get()
-            if failed.fate is Fate.NOT_SENT:
+            if failed.fate is Fate.NOT_SENT:  # who ends in good order stops listening first
+                self._applier.stop()  # it never saw this command, so only earlier ones are in question
+                self._note_end()
                 return failed.why
             if failed.fate is Fate.SILENT:
-                self._suspect("silent", alone=not (self._pool.busy or self.is_passing()))
+                others = self._pool.busy or self.is_passing() or self._applier.in_flight > 1
+                self._suspect("silent", alone=not others)
                 return failed.why
             # Who ends in good order closes its connections first. It sends nothing malformed: all others would wait.
             malformed = failed.fate is Fate.MALFORMED
@@ -305,8 +308,8 @@ class Recovery:
     def _suspect(self, cause: Cause, *, alone: bool = True) -> None:
         """Have what was at the service looked into. An answer that is still on its way comes too late.
 
-        If reads or passed calls were there too, a service may have been busy with those: then its silence says nothing
-        of the command.
+        If reads, passed calls or later commands were there too, a service may have been busy with those: then its
+        silence says nothing of the command.
         """
         if not self._applier.in_flight:
             return

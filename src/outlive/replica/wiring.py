@@ -137,7 +137,7 @@ class Copy:
         self.recovery.on_single_use = self._keep_single_use
         self.recovery.is_passing = lambda: self.passes.busy
         self.heartbeat = self.recovery.heartbeat = Heartbeat(
-            address, options.ready, self._is_idle, lambda: max(self.lane.heard_at, self.pool.heard_at)
+            address, options.ready, self._sign_is_due, lambda: max(self.lane.heard_at, self.pool.heard_at)
         )
         if self.transfer is not None:
             self.transfer.on_overtaken = self.recovery.starter.begin_again
@@ -202,11 +202,16 @@ class Copy:
         except OSError as error:
             log.warning("can't be kept", file=str(self._single_use), why=error.strerror)
 
-    def _is_idle(self) -> bool:
-        """Say whether the service should have nothing else to do: some serve one connection after the other."""
-        connected = any(each.connected for each in (self.lane, self.pool, self.passes, self.tunnels))
+    def _sign_is_due(self) -> bool:
+        """Say whether the service is idle, or keeps a read waiting: nothing else would show that it hangs.
+
+        Otherwise it need not answer, since some serve one connection after the other.
+        """
         captured = self.checkpoints is not None and self.checkpoints.under_way
-        return self.recovery.ready and not (connected or captured)
+        if not self.recovery.ready or captured or self.lane.connected or self.passes.connected:
+            return False
+        idle = not (self.pool.connected or self.tunnels.connected)
+        return idle or self.pool.waiting_seconds > limits.STALL_SECONDS_MAX
 
     async def rest(self) -> None:
         """Stay while others need this copy's votes and answers, and take a last checkpoint if there are any."""
