@@ -39,6 +39,20 @@ async def test_one_that_missed_more_than_the_log_holds_gets_the_image(
     assert await trio.ask("GET") == told
 
 
+async def test_a_follower_does_not_pass_its_damage_on(trio: Trio, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Two with the same damage would outvote the sound replica, and it would drop its files."""
+    monkeypatch.setattr(limits, "LOG_KEPT_BYTES", 2000)
+    monkeypatch.setattr(limits, "IMAGE_STORE_SECONDS", 0.1)
+    await trio.start(ONE, TWO)
+    while not all(life.host.ordering.base.index for life in trio.lives.values()):
+        await trio.ask("POST", "more")
+    follower = next(life for life in trio.lives.values() if not life.executes)
+    (follower.copy.mirror.image.files / "damage").touch()
+    await trio.start(THREE)
+    await until(lambda: len({life.copy.mirror.reign for life in trio.lives.values()}) == 1)
+    assert not (trio.lives[THREE].copy.mirror.image.files / "damage").exists()
+
+
 async def test_the_log_is_still_cut_if_the_image_is_too_large(trio: Trio, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LOG_KEPT_BYTES", 2000)
     monkeypatch.setattr(limits, "IMAGE_STORE_SECONDS", 0.1)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 
 import pytest
 from tests.files.house import Service
 from tests.free_ports import free_port
 
 from outlive import limits
+from outlive.addresses import split_address
 from outlive.errors import NetworkRefused
 from outlive.files.door import Door
 from outlive.files.front import FilesFront
@@ -32,6 +34,19 @@ async def test_an_address_is_left_and_its_clients_stay(service: Service) -> None
     with pytest.raises(ConnectionRefusedError):
         await asyncio.open_connection(*other.split(":"))
     writer.close()
+
+
+async def test_the_kernel_asks_whether_a_silent_client_is_still_there(service: Service) -> None:
+    """A machine that dies closes nothing. The service would keep its session, and its locks, for ever."""
+    kept_alive = asyncio.get_running_loop().create_future()
+
+    async def connect(client: asyncio.Transport) -> None:
+        kept_alive.set_result(client.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE))
+
+    front = FilesFront(lambda: Door(connect, patience=0))
+    with socket.create_connection(split_address(await front.listen(f"127.0.0.1:{free_port()}"))):
+        assert await kept_alive
+    await front.drain(5)
 
 
 async def test_an_address_that_is_taken_is_named(service: Service) -> None:

@@ -14,9 +14,10 @@ from tests.free_ports import free_port
 from tests.ordering.cluster import until
 
 from outlive import limits
+from outlive.files.door import Door
 from outlive.files.front import FilesFront
+from outlive.files.gate import WELCOME, Gate, Guest, Passage, reset
 from outlive.files.gate import Client as Connected
-from outlive.files.gate import Gate, Guest, Passage
 from outlive.files.http_door import CONTINUE, HttpDoor
 
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
@@ -280,6 +281,32 @@ async def test_after_an_upgrade_all_bytes_pass(http_house: House, client: Client
     assert await ask(client, b"\0ping", 5) == b"\0pong"
     script.transports[0].close()
     assert await rest(client[0]) == b""
+
+
+async def test_no_key_passes_unnoticed_after_an_answer_that_only_the_client_understands(
+    http_house: House, client: Client
+) -> None:
+    """Its repeat would be executed again. Other requests go on."""
+    odd = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 2\r\n\r\nok"
+    script = await served_by(http_house, odd, ANSWER, ANSWER)
+    assert await ask(client, GET, len(odd)) == odd
+    assert await ask(client, POST) == ANSWER
+    client[1].write(POST.replace(b"Host", b'Idempotency-Key: "k"\r\nHost'))
+    with pytest.raises(ConnectionResetError):
+        await client[0].read(1)
+    assert script.heard == GET + POST
+
+
+async def test_a_client_that_leaves_keeps_no_place_at_the_gate(http_house: House, client: Client) -> None:
+    """Some services never close a connection on which nothing more will come."""
+    with socket.create_server(("127.0.0.1", 0)) as deaf:
+        async with House(lambda connect: Door(connect, patience=0, welcome=WELCOME)) as elsewhere:
+            elsewhere.behind = Passage(deaf.getsockname())
+            http_house.behind = Passage(elsewhere.address, Guest)
+            client[1].write(GET)
+            await until(lambda: elsewhere.behind is not None and bool(elsewhere.behind.unanswered))
+            reset(cast("asyncio.Transport", client[1].transport))
+            await until(lambda: not elsewhere.doors)
 
 
 async def test_a_replica_that_dies_ends_no_answer(http_house: House, client: Client) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
@@ -32,6 +31,8 @@ log = structlog.get_logger(room="files")
 DRIVER = "files"
 TOO_LARGE_SECONDS = 3600.0
 """An image that was too large to be packed is tried again after this time."""
+WAITING_TURNS_MAX = 24
+"""A follower waits so many turns for the executing replica to pack its image. That one may have no room for it."""
 
 
 def reach(mirror: Mirror, ordering: Ordering) -> Index:
@@ -40,26 +41,16 @@ def reach(mirror: Mirror, ordering: Ordering) -> Index:
 
 
 class CatchUp:
-    """Stores the place of the image, cuts the log, and has replicas that are behind catch up.
-
-    `executes` says whether the service runs here: such a replica packs its image only if nobody else does.
-    """
+    """Stores the place of the image, cuts the log, and has replicas that are behind catch up."""
 
     def __init__(
-        self,
-        cluster: str,
-        ordering: Ordering,
-        mirror: Mirror,
-        store: SnapshotStore,
-        transfer: Transfer,
-        executes: Callable[[], bool],
+        self, cluster: str, ordering: Ordering, mirror: Mirror, store: SnapshotStore, transfer: Transfer
     ) -> None:
         self._cluster = cluster
         self._ordering = ordering
         self._mirror = mirror
         self._store = store
         self._transfer = transfer
-        self._executes = executes
         self._overtaken = asyncio.Event()
         """Set when a snapshot leads further than the log."""
         transfer.on_overtaken = self._overtaken.set
@@ -105,12 +96,16 @@ class CatchUp:
         """Pack the image if a peer needs it; else cut the log."""
         begins = self._ordering.base
         nobody_fetches = await asyncio.to_thread(self._store.release)
-        if not self._transfer.behind(begins.index + 1) or asyncio.get_running_loop().time() < self._too_large_until:
+        behind = self._transfer.behind(begins.index + 1)
+        if not behind or asyncio.get_running_loop().time() < self._too_large_until:
             self._turns = 0
             self._cut_log()
         elif nobody_fetches and max(self._transfer.live().values()) < max(begins.slot, 1):  # 0 is none
             self._turns += 1
-            if self._turns > 1 or not self._executes():
+            # The executing replica's image is held to the service's files. A follower's may be damaged unnoticed, and
+            # with a copy of it at the peer, the two would outvote the sound one.
+            executor_helps = self._mirror.reign.replica in self._transfer.live().keys() - behind
+            if not executor_helps or self._turns > WAITING_TURNS_MAX:
                 await self._pack()
 
     def _cut_log(self) -> None:

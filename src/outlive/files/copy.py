@@ -81,9 +81,7 @@ class FilesCopy:
         self.transfer = Transfer(channel, store, ordering, lambda: reach(mirror, ordering), rng)
         mesh.subscribe(Channel.STATE, self.transfer.on_message)
         mesh.subscribe(Channel.ANSWERS, self._first.on_message)
-        self._catch_up = CatchUp(
-            options.cluster, ordering, mirror, store, self.transfer, lambda: self.executor.gate is not None
-        )
+        self._catch_up = CatchUp(options.cluster, ordering, mirror, store, self.transfer)
         self._comparison = Comparison(options.me, ordering, mirror, lambda: self.executor.gate is not None)
         self.executor.confirm_image = self._comparison.confirm
         self._options = options

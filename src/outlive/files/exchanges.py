@@ -45,6 +45,8 @@ class Exchanges:
     def __init__(self, on_opaque: Callable[[], None]) -> None:
         self.opaque = False
         """It can't be told any more where messages end."""
+        self._reads_requests = True
+        """They can still be told apart. After an answer that can't be read, that only serves to find keys."""
         self.last = False
         """The client sends no more requests."""
         self.over = False
@@ -136,20 +138,23 @@ class Exchanges:
         return data
 
     def _follow(self, messages: Messages, data: bytes) -> None:
-        if not self.opaque:
+        if self._reads_requests if messages is self._requests else not self.opaque:
             try:
                 messages.feed(data)
             except Opaque:
                 if messages is self._requests and self.keyed:
                     raise
+                self._reads_requests &= messages is self._answers
                 self.opaque = True
                 self._on_opaque()
 
     def _on_request(self, head: Head) -> int:
+        if head.keyed and (self.awaited or self.opaque):
+            raise Wait
+        if self.opaque:
+            return head.length or 0
         if len(self.awaited) == limits.PIPELINED_REQUESTS_MAX:
             raise Opaque("too many to keep")
-        if self.awaited and head.keyed:
-            raise Wait
         self.awaited.append(Request(head))
         self.last |= head.closes
         return head.length or 0
@@ -169,6 +174,7 @@ class Exchanges:
         self._closes = head.closes
         if status in BODILESS or (self.awaited and self.awaited[0].head_only):
             return 0
+        self._reads_requests &= status != SWITCHING
         if status == SWITCHING or head.length is None:
             raise Opaque("it goes on until the connection ends")
         return head.length

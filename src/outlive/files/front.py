@@ -14,6 +14,7 @@ from outlive.addresses import split_address
 from outlive.errors import NetworkRefused
 from outlive.files.door import Door
 from outlive.files.http_door import HttpDoor
+from outlive.replica.relay import keep_alive
 
 log = structlog.get_logger(room="files")
 
@@ -54,6 +55,9 @@ class FilesFront:
         if own is not None:
             waiting = await loop.create_server(self._admit, sock=own, backlog=limits.WAITING_CLIENTS_MAX)
             self._listeners[address].append(waiting)
+        for listener in self._listeners[address]:
+            for each in listener.sockets:
+                keep_alive(each)  # the service can't find a dead client by itself: it is connected to us
         return address
 
     def leave(self, address: str) -> None:

@@ -290,6 +290,12 @@ class Guest(Client):
         """Wait for the welcome."""
         return await asyncio.shield(self._welcome)  # who waits no longer must not take it for one
 
+    def lose(self) -> None:
+        """The client is gone. The gate would take an orderly end for a client that still waits, and keep its place."""
+        if not self._service.is_closing():
+            reset(self._service)
+        super().lose()
+
     def data_received(self, data: bytes) -> None:
         """Take the welcome, and then answers."""
         if not self._welcome.done():

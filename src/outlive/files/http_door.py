@@ -88,6 +88,8 @@ class HttpDoor(asyncio.Protocol):
         data = self._exchanges.ask(data)
         if first and not all(request.safe for request in self._exchanges.awaited) and self._no_room():
             self._refuse(DISKS_FULL)
+        elif self._exchanges.opaque and self._exchanges.later:
+            reset(self._client)  # a write with a key waits for the end of an answer, and that can't be told
         elif self._exchanges.keyed is not None:
             self._on_keyed(self._exchanges.keyed, data)
         elif self._service is not None:

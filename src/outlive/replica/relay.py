@@ -99,7 +99,7 @@ class _End(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         transport.set_protocol(self)
         transport.set_write_buffer_limits(high=limits.TUNNEL_BUFFER_BYTES)
-        _keep_alive(transport.get_extra_info("socket"))
+        keep_alive(transport.get_extra_info("socket"))
 
     # --- what the event loop tells ---
 
@@ -156,7 +156,8 @@ class _End(asyncio.Protocol):
             self.transport.resume_reading()
 
 
-def _keep_alive(own: socket.socket) -> None:
+def keep_alive(own: socket.socket) -> None:
+    """Have the kernel end a connection whose other machine is gone. A listener passes that on to those it accepts."""
     own.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     own.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, limits.TUNNEL_KEEPALIVE_SECONDS)
     own.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, limits.TUNNEL_KEEPALIVE_PROBE_SECONDS)
