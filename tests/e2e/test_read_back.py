@@ -41,6 +41,18 @@ def test_a_restore_that_forgets_loses_nothing(clusters: Clusters) -> None:
     assert "a start from a snapshot changes /0/text" in cluster.log()
 
 
+def test_a_kill_just_after_a_snapshot_cuts_no_log(clusters: Clusters) -> None:
+    """The disk hears that a slot is chosen only with the next one, so the snapshot seems to be ahead of the log."""
+    command, options = [*NOTES, "--forget"], ("--snapshot", "http", "--snapshot-entries", "1")
+    cluster = clusters.start(command, *options)
+    with PersistentClient(cluster.urls()) as client:
+        assert client.write("/notes", b"running").status < 300
+    eventually(lambda: len([*cluster.data_dir.glob("r?/data/snapshots/*.snapshot")]) == 3, 20, "all have a snapshot")
+    cluster.kill_everything()
+    cluster = clusters.start(command, *options)
+    assert [answer.body for answer in cluster.ask_apps("/notes")] == [b'[{"text": "running"}]'] * 3
+
+
 def test_a_start_that_changes_a_row_loses_nothing(clusters: Clusters) -> None:
     cluster = restarted(clusters, [*ROWS, "--requeue"], "--state", "directory")
     assert rows(cluster) == ["running"] * 3

@@ -10,9 +10,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from structlog.testing import capture_logs
 
+from outlive.errors import StorageBroken
 from outlive.replica import kept_ledger
-from outlive.replica.answers import DIGEST_BYTES, Ledger
+from outlive.replica.answers import DIGEST_BYTES, SAID_503, Ledger
 from outlive.replica.kept_ledger import KeptLedger
+from outlive.sim.power import Power
 
 KIND = b"k" * 16
 
@@ -69,17 +71,43 @@ def test_whatever_changed_the_file_tells_it(
     assert held(ledger) == held(plain)
 
 
-def test_a_change_that_was_cut_short_is_not_taken(file: Path) -> None:
-    ledger = opened(file)
+def test_a_change_that_was_cut_short_is_not_taken(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    ledger = opened(file, first_life=True)
     for number in (1, 2, 3):
         ledger.put(number, digests(number))
         ledger.keep(0)
     whole = file.read_bytes()
+    file.write_bytes(whole[:-1])  # by a kill
+    assert (held(opened(file)), opened(file).forgotten_until) == ((1, digests(1, 2)), None)
+    monkeypatch.setattr(kept_ledger, "boot_id", lambda: "x" * 36)  # by a power cut
     for length in range(len(whole)):
         file.write_bytes(whole[:length] + bytes(len(whole) - length))
         first, told = held(opened(file))
         assert first == 1
         assert digests(1, 2, 3).startswith(told)
+
+
+def test_a_flipped_bit_is_refused(file: Path) -> None:
+    """Without the answers behind it, this copy could help another answer to a majority."""
+    ledger = opened(file, first_life=True)
+    ledger.put(1, digests(1))
+    ledger.keep(1)
+    file.write_bytes(file.read_bytes()[:-1] + b"\3")
+    with pytest.raises(StorageBroken, match="damaged"):
+        opened(file)
+
+
+def test_a_failure_is_on_the_disk_before_anybody_is_told(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """No replay gives it again. The request would succeed then, and take the place of a write that was answered."""
+    power = Power()
+    for name in ("boot_id", "fsync_path", "replace_file"):
+        monkeypatch.setattr(kept_ledger, name, getattr(power, name))
+    ledger = opened(file, first_life=True)
+    for index, digest in enumerate((digests(1), SAID_503, digests(3)), 1):
+        ledger.put(index, digest)
+        ledger.keep(0)
+    power.cut([file.parent])
+    assert held(opened(file)) == (1, digests(1) + SAID_503)
 
 
 def test_after_a_power_cut_answers_may_be_missing(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -140,6 +140,13 @@ def has_failed(digest: bytes) -> bool:
     return status >= 400 and status != 502
 
 
+def any_server_error(digests: bytes) -> bool:
+    """Say whether a 5xx is among these answers."""
+    return any(
+        digests[start : start + _STATUS_BYTES] >= _SERVER_ERROR for start in range(0, len(digests), DIGEST_BYTES)
+    )
+
+
 def is_made_good(failure: bytes, answer: bytes) -> bool:
     """Say whether a service does now what had failed, for a reason of the moment: a locked file, a full disk.
 

@@ -5,7 +5,8 @@ while they are loading, they would agree on the refusals: every write that was a
 
 Each change is appended to a file before anybody is told, without an fsync: what a process wrote, the kernel has. The
 disk has it about a second later. After a power cut the last changes may be missing: what is there holds, but there may
-have been more.
+have been more. Only a failure (5xx) waits for the disk. A replay may not give it again: the request would succeed then,
+and could take the place of a write that was answered later.
 
     file      kind of digests, boot id of the kernel, `forgotten_until`, changes
     change    CRC-32 of the rest, index up to which all is agreed, first index, number of digests, digests
@@ -21,7 +22,8 @@ from zlib import crc32
 import structlog
 
 from outlive.durable import fsync_path, replace_file, rewrite_file
-from outlive.replica.answers import DIGEST_BYTES, Ledger, without_fields
+from outlive.errors import StorageBroken
+from outlive.replica.answers import DIGEST_BYTES, Ledger, any_server_error, without_fields
 from outlive.storage.identity import boot_id
 from outlive.types import Index
 
@@ -59,6 +61,8 @@ class KeptLedger(Ledger):
         self._failing = False
         self._synced = True
         """The disk has all that was written."""
+        self._urgent = False
+        """A failure is among what is not written yet."""
         self._load()
 
     def put(self, first: Index, digests: bytes) -> None:
@@ -66,6 +70,7 @@ class KeptLedger(Ledger):
         if first > self.last or self.run(first, first + len(digests) // DIGEST_BYTES - 1) != digests:
             super().put(first, digests)
             self._changed = min(self._changed or first, first)
+            self._urgent = self._urgent or any_server_error(digests)
 
     def cut(self, last: Index) -> None:
         """Drop what comes after `last`."""
@@ -89,17 +94,19 @@ class KeptLedger(Ledger):
             return
         try:
             if self._anew:
-                write = rewrite_file if self._begun else replace_file
+                write = rewrite_file if self._begun and not self._urgent else replace_file
                 write(self._path, self._head(self._boot) + self._change(agreed, self.first), 0o600)
             else:
                 _append(self._path, self._change(agreed, self._changed or self.first))
+                if self._urgent:
+                    fsync_path(self._path)
         except OSError as error:
             if not self._failing:
                 log.error("answers can't be kept", file=str(self._path), why=error.strerror)
             self._path.unlink(missing_ok=True)
             self._anew = self._failing = True
         else:
-            self._anew = self._failing = self._synced = False
+            self._anew = self._failing = self._synced = self._urgent = False
             self._begun = True
             self._changed = None
 
@@ -132,7 +139,7 @@ class KeptLedger(Ledger):
         return _CRC.pack(crc32(change)) + change
 
     def _load(self) -> None:
-        """Take what the file tells, up to where it ends or was not written wholly."""
+        """Take what the file tells, up to where it ends or was not written wholly. Raises StorageBroken."""
         try:
             data = self._path.read_bytes()
         except FileNotFoundError:
@@ -140,7 +147,8 @@ class KeptLedger(Ledger):
         if len(data) < _HEAD.size:
             return
         kind, boot, forgotten = _HEAD.unpack_from(data)
-        if boot in (_SETTLED, self._boot) and forgotten != _NOT_KNOWN:
+        had_power = boot in (_SETTLED, self._boot)
+        if had_power and forgotten != _NOT_KNOWN:
             self.forgotten_until = forgotten
         place = _HEAD.size
         while len(data) >= place + _CRC.size + _CHANGE.size:
@@ -148,6 +156,10 @@ class KeptLedger(Ledger):
             agreed, first, count = _CHANGE.unpack_from(data, place + _CRC.size)
             end = place + _CRC.size + _CHANGE.size + count * DIGEST_BYTES
             if crc32(data[place + _CRC.size : end]) != crc:
+                if had_power and end <= len(data) and any(data[place:]):  # a kill cuts it short, a power cut zeroes it
+                    hint = "remove the file, and start this replica while the others are up"
+                    raise StorageBroken(f"damaged at byte {place} - {self._path}", hint)
+                self.forgotten_until = None
                 break
             if place == _HEAD.size:
                 self.first = first

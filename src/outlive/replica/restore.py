@@ -3,7 +3,8 @@
 It is the newest one here that can be read, all of it, and that the service has not refused: then the one before it has
 its turn, and at last the log from its beginning, if that is still there. Where the log starts after even that, there
 is a gap that only a peer's snapshot can close, and that is waited for. A snapshot of a place beyond the known order is
-made the beginning of the log before it is used; it was durable before that.
+made the beginning of the log before it is used; it was durable before that. That is the last resort, for the log before
+it is gone then, though no drill may have tried the snapshot.
 """
 
 from __future__ import annotations
@@ -59,6 +60,8 @@ class Restorer:
     ) -> None:
         self.offline = driver.offline
         """The service must not run while it gets its state."""
+        self.log_is_coming: Callable[[], bool] = lambda: False
+        """Whether the log ends before the newest snapshot, and peers will tell the rest."""
         self._store = store
         self._driver = driver
         self._ordering = ordering
@@ -79,6 +82,8 @@ class Restorer:
     async def newest(self) -> Snapshot | None:
         """Return the snapshot to begin with, verified; None if the log tells everything from the beginning."""
         while True:
+            while self.log_is_coming():
+                await asyncio.sleep(limits.SWEEP_SECONDS)
             snapshot = await asyncio.to_thread(self._store.newest_sound)
             begin = self._ordering.base.slot
             if (0 if snapshot is None else snapshot.slot) >= begin:

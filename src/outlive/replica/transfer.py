@@ -179,6 +179,18 @@ class Transfer:
             self._came.clear()
             await self._came.wait()
 
+    def log_is_coming(self) -> bool:
+        """Say whether the log ends before the newest snapshot here, and is the way to get there.
+
+        So it is after a kill: the disk learns that a slot is chosen only with the next one. It is not if peers have cut
+        their logs, or if the members have changed, since those who could tell may be gone.
+        """
+        held, order = self.store.held, self._ordering.status()
+        if not held or held[0].slot <= order.point or self._needed > order.point:
+            return False
+        same_members = held[0].manifest.facts.membership.version == self._ordering.membership.version
+        return same_members and not self._beats_replay(held[0].index, held[0].size, order.last_index)
+
     def live(self) -> dict[ReplicaId, Slot]:
         """Return the slot of the newest snapshot of every peer that was heard lately; 0 where it has none."""
         return {peer: heard.offer.slot for peer, heard in self._heard.items() if self._lately(heard)}

@@ -158,6 +158,7 @@ class Copy:
         self.checkpoints.is_dying = self.service.is_dying
         check = read_back.check if read_back else None
         self._restorer = Restorer(store, driver, ordering, transfer.obtain, check)
+        self._restorer.log_is_coming = transfer.log_is_coming
         if read_back is not None:
             reads.on_read = read_back.samples.note
             transfer.samples = self.checkpoints.samples = read_back.samples
