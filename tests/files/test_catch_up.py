@@ -12,6 +12,7 @@ from tests.ordering.cluster import until
 
 from outlive import limits
 from outlive.errors import StorageBroken
+from outlive.files import catch_up
 
 
 async def test_one_that_missed_more_than_the_log_holds_gets_the_image(
@@ -43,6 +44,7 @@ async def test_a_follower_does_not_pass_its_damage_on(trio: Trio, monkeypatch: p
     """Two with the same damage would outvote the sound replica, and it would drop its files."""
     monkeypatch.setattr(limits, "LOG_KEPT_BYTES", 2000)
     monkeypatch.setattr(limits, "IMAGE_STORE_SECONDS", 0.1)
+    monkeypatch.setattr(catch_up, "WAITING_TURNS_MAX", 1000)
     await trio.start(ONE, TWO)
     while not all(life.host.ordering.base.index for life in trio.lives.values()):
         await trio.ask("POST", "more")
@@ -51,6 +53,7 @@ async def test_a_follower_does_not_pass_its_damage_on(trio: Trio, monkeypatch: p
     await trio.start(THREE)
     await until(lambda: len({life.copy.mirror.reign for life in trio.lives.values()}) == 1)
     assert not (trio.lives[THREE].copy.mirror.image.files / "damage").exists()
+    assert not follower.copy.transfer.store.held, "it has packed nothing"
 
 
 async def test_the_log_is_still_cut_if_the_image_is_too_large(trio: Trio, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -81,12 +81,20 @@ def test_a_worker_that_was_replaced_is_a_service_that_died(services: Services) -
     """gunicorn starts another one at once, which is empty; the process that Outlive started lives on."""
     command = (sys.executable, "-m", "gunicorn", "-w", "1", "-b", "127.0.0.1:{port}", "tally:app")
     tally = services.start(command, project=services.project("tally.py"))
+    assert "several workers" not in tally.log()
     fill(tally, "/")
     (worker,) = psutil.Process(tally.replica("r2").app_pid).children()
     kill(worker.pid)
     eventually(lambda: not worker.is_running(), 5, "the worker is gone")
     eventually(lambda: all_listen(tally) and states(tally, "/") == [WRITES] * 3, 20, "r2 holds the state again")
     tally.settled()
+
+
+def test_several_workers_are_warned_of(services: Services) -> None:
+    """Each has a state of its own. All copies may answer writes alike, and reads still miss them."""
+    command = (sys.executable, "-m", "uvicorn", "--workers", "2", "--port", "{port}", "bank:app")
+    bank = services.start(command, project=services.project("bank.py"))
+    eventually(lambda: "the service has several workers" in bank.log(), 5, "the log says so")
 
 
 def test_no_snapshot_is_taken_of_a_worker_that_came_later(services: Services) -> None:

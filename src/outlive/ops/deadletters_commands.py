@@ -82,6 +82,8 @@ def retry(
 def drop(index: Index, data_dir: DataDir = None, admin: Admin = None, tls: Tls = None) -> None:
     """Forget the request. If writes are refused because of it, they go on.
 
+    Where copies differed, all execute the log again: mend the service first, or stored times and ids change.
+
     One that is undecided is set aside by this, at every copy, and can then be retried. Nobody knows whether it was
     answered before the sidecars started anew: if it was, its effect is lost, and with it what its client was told.
     """

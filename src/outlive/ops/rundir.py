@@ -191,8 +191,8 @@ class RunDirectory:
             raise IdentityRefused(
                 f"{change}, and what was asked since (requests: {requests}) would be executed again by other rules:"
                 f" answered writes could vanish - {self.path}",
-                "undo the change, run once more with --snapshot and end that with Ctrl-C: then the new version goes on"
-                " from there; if it answers them alike, add --keep-log; --fresh drops them",
+                "if it answers them alike, add --keep-log; else have the old version take a last snapshot"
+                " (docs/snapshots.md), and see in its log that it did; --fresh drops them",
             )
         if all(replica.snapshot() for replica in replicas):
             self.kept = self._copy_logs(replicas)

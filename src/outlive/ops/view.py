@@ -124,6 +124,9 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     """What an operator has to see to, each in a line."""
     refused = {row["writes_refused"]: None for row in rows if row.get("writes_refused")}
     lines = [f"writes are refused: {why}" for why in refused]
+    told = {(row["applied"], row["digest"]) for row in rows if row.get("digest") and row["state"] == "ready"}
+    if refused and len(told) > len(dict(told)):
+        lines.append("the copies have different digests, so reads may differ from replica to replica")
     lines += [
         f"{row['name']} can't go on: command {row['undecided']} is undecided" for row in rows if row.get("undecided")
     ]
@@ -133,9 +136,7 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     if {row["executes"] for row in rows if "executes" in row} == {False}:
         lines.append("the service is not up at any replica: if that lasts, the leader's log says why")
     if kept := ", ".join(row["name"] for row in rows if row.get("log_kept")):
-        lines.append(
-            f"a restore or its drill failed at {kept}, so the log is kept: see `outlive logs` before you deploy"
-        )
+        lines.append(f"a restore or its drill failed at {kept}: `outlive logs` says why; no log is cut meanwhile")
     count = max((row.get("dead_letters") or 0 for row in rows), default=0)
     return [*lines, f"dead letters: {count}, see `outlive deadletter list`"] if count else lines
 

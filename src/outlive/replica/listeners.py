@@ -43,6 +43,11 @@ def listening(pids: Iterable[int]) -> dict[int, set[Address]]:
     return {pid: places for pid, places in found.items() if places}
 
 
+def has_several_workers(servers: Collection[int]) -> bool:
+    """Say whether two of these processes were started by the same one."""
+    return len({_stat(pid)[_PARENT] for pid in servers}) < len(servers)
+
+
 def has_late_sibling(servers: Collection[int], since: float) -> bool:
     """Say whether a server that forks its workers has started another one since that time. Blocks.
 
@@ -118,6 +123,6 @@ def _stat(pid: int) -> list[bytes]:
         return [b"X", *[b"0"] * _STACK]
 
 
-_STATE, _FLAGS, _STARTED, _STACK = 0, 6, 19, 25
+_STATE, _PARENT, _FLAGS, _STARTED, _STACK = 0, 1, 6, 19, 25
 _PF_EXITING = 4
 """A flag of the kernel's (include/linux/sched.h), set before a process lets go of its files."""

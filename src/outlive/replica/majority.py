@@ -219,7 +219,7 @@ class Majority:
     ) -> None:
         """Tell all replicas that the service can't be kept the same: equal commands led to something else."""
         if (retrial := self.rulings.retrials.get(index)) is not None:
-            equal_until = retrial.first - 1
+            equal_until, differing = retrial.first - 1, "their answers in a replay"
             if (changed := retrial.changed) is not None:
                 request, body, differing = changed.command.head, changed.command.body, changed.part
         self.rulings.disown(Unrepeatable(self._me, index, request, differing, undone, equal_until, body))

@@ -28,13 +28,14 @@ from outlive import limits
 from outlive.addresses import Address, join_address, split_address
 from outlive.errors import Misuse, NetworkRefused
 from outlive.replica.heartbeat import LOOK_SECONDS, lack, listens
-from outlive.replica.listeners import UNSEEN, Lives, has_late_sibling, listening
+from outlive.replica.listeners import UNSEEN, Lives, has_late_sibling, has_several_workers, listening
 from outlive.replica.place import Place
 from outlive.replica.processes import MARK, Processes
 
 log = structlog.get_logger(room="replica")
 
 NOT_UP = "service does not come up"
+ONE_WORKER = "if its state is in memory, run just one: each has its own, so reads miss writes"
 TELL_PORT = "have it read HOST and PORT, or give it {port} in its command"
 STRANGER = "somebody else listens on its port"
 Prepare = Callable[[], Awaitable[None]]
@@ -135,6 +136,8 @@ class ChildService:
                 for pid in places if self._in_memory else servers:
                     self._lives.add(pid)
                 self._lives.settle()
+                if self._in_memory and has_several_workers(servers):
+                    log.warning("the service has several workers", hint=ONE_WORKER)
                 self._servers, self._up_at = servers, time.clock_gettime(time.CLOCK_BOOTTIME)
                 return
             self._tell_not_up(attempt, lacking, await self._elsewhere(places))
