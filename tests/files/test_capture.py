@@ -21,6 +21,7 @@ from tests.files.test_watch import no_more
 from outlive import limits
 from outlive.files import capture
 from outlive.files.changes import Link, Moved, Write
+from outlive.files.sums import sum_whole
 
 
 def fill(root: Path) -> None:
@@ -308,6 +309,16 @@ def test_a_path_that_no_replica_could_take_away_again_is_named_and_left_out(make
             deed()
             pair.look()
     assert "too long" in logs[0]["event"]
+
+
+def test_directories_too_deep_to_be_compared_are_named_and_left_out(make: Make) -> None:
+    """Every replica ended when it compared its image, and so none could take over."""
+    pair = make()
+    (pair.root / ("a/" * 520)).mkdir(parents=True)
+    with capture_logs() as logs:
+        pair.look()
+    assert "too long" in logs[0]["event"]
+    assert sum_whole(os.fsencode(pair.image.files))
 
 
 @pytest.mark.parametrize("take_away", [shutil.rmtree, lambda root: root.rename(root.with_name("old"))])

@@ -114,6 +114,25 @@ def test_the_image_holds_what_was_committed(seed: int, make: Make, tmp_path: Pat
         users.close()
 
 
+def test_frames_that_were_committed_without_their_salts_reach_the_database(make: Make, tmp_path: Path) -> None:
+    """Some releases of SQLite write those after a large savepoint was rolled back. Checkpoints take them as others."""
+    pair, draw = make(), random.Random(1)
+    with contextlib.closing(sqlite3.connect(pair.root / "notes.db", isolation_level=None)) as database:
+        database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE notes (text); CREATE TABLE bulk (k PRIMARY KEY)")
+        for _ in range(2):
+            database.execute("INSERT INTO notes VALUES ('before')")
+            pair.look()
+        database.executescript("BEGIN; SAVEPOINT import")
+        database.executemany("INSERT INTO bulk VALUES (?)", ((draw.randbytes(100).hex(),) for _ in range(12_000)))
+        for step in ("ROLLBACK TO import", "RELEASE import", "INSERT INTO notes VALUES ('failed')", "COMMIT"):
+            database.execute(step)
+        for step in ("INSERT INTO notes VALUES ('after')", "PRAGMA wal_checkpoint", "INSERT INTO bulk VALUES (1)"):
+            pair.look()
+            database.execute(step).fetchall()
+        pair.look()
+        assert dump(pair.image.files, tmp_path / "one") == [*database.iterdump()]
+
+
 WRITER = """
 import random, sqlite3, sys
 database = sqlite3.connect(sys.argv[1], isolation_level=None)

@@ -17,6 +17,8 @@ log = structlog.get_logger(room="files")
 
 PATH_BYTES_MAX = 3072
 """The rest of Linux's 4,096 is for the directory of a replica."""
+DEPTH_MAX = 256
+"""Of directories. Walks through an image recurse, and a replica that can't compare its image can't take over."""
 CHANGED = (errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.EINVAL, errno.ELOOP)
 """Something else has the name by now, or nothing."""
 
@@ -70,9 +72,11 @@ def is_left_out(file: bytes) -> bool:
 
 def is_too_long(path: Path) -> bool:
     """Say whether a path has to be left out, and name it if so: no replica could apply a change of it, ever."""
-    if len(path) > PATH_BYTES_MAX:
-        log.error("a path is too long to be replicated", begins=os.fsdecode(path[:200]), bytes_max=PATH_BYTES_MAX)
-    return len(path) > PATH_BYTES_MAX
+    too_long = len(path) > PATH_BYTES_MAX or path.count(b"/") > DEPTH_MAX
+    if too_long:
+        most = f"{PATH_BYTES_MAX} bytes, in {DEPTH_MAX} directories"
+        log.error("a path is too long to be replicated", begins=os.fsdecode(path[:200]), most=most)
+    return too_long
 
 
 def rights_of(found: os.stat_result) -> Rights:

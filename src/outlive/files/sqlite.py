@@ -9,7 +9,8 @@ them into its database itself, when SQLite begins the log anew (`fold`).
              and the page
 
 Frames bear the salts of the header that they belong to. What comes after the last commit may be overwritten, by
-another transaction. (SQLite's "File Format", section 4.)
+another transaction. (SQLite's "File Format", section 4.) Some frames lack their salts until the commit. After a large
+savepoint was rolled back, some releases commit them so, and put them into the database like any others.
 
 A frame that ends a transaction does not show that it is committed: its page comes in a second write, and until then old
 bytes may lie there. SQLite tells of a commit in the wal-index, `-shm`, once all of it is written ("WAL-mode File
@@ -52,6 +53,13 @@ class _Header(NamedTuple):
     @property
     def frame_bytes(self) -> int:
         return FRAME.size + self.page_bytes
+
+    def owns(self, frame: bytes) -> bool:
+        """Say whether these bytes begin a frame of this log. Space that was never written has no page number."""
+        if len(frame) < FRAME.size:
+            return False
+        number, _, *salts, _, _ = FRAME.unpack_from(frame)
+        return number > 0 and tuple(salts) in (self.salts, (0, 0))
 
     def follows(self, old: _Header) -> bool:
         """Say whether a log began anew with nothing else since `old`."""
@@ -99,13 +107,12 @@ class WalFollower:
             return b""
         size = self._header.frame_bytes
         frame = os.pread(self._log, size, self._committed - size)
-        return frame if len(frame) == size and FRAME.unpack_from(frame)[2:4] == self._header.salts else None
+        return frame if len(frame) == size and self._header.owns(frame) else None
 
     def _is_long(self, header: _Header, start: int) -> bool:
         """Say whether more frames follow `start` than may be held in memory."""
         far = start + limits.UNSHIPPED_BYTES_MAX // header.frame_bytes * header.frame_bytes
-        frame = os.pread(self._log, FRAME.size, far)
-        return len(frame) == FRAME.size and FRAME.unpack(frame)[2:4] == header.salts
+        return header.owns(os.pread(self._log, FRAME.size, far))
 
     def _begin(self, header: _Header) -> list[Change]:
         """Follow the log from its header on; return all that it holds."""
@@ -126,9 +133,7 @@ class WalFollower:
     def _frames(self) -> list[bytes]:
         """Return the frames that may still change."""
         found, at, size = [], self._committed, self._header.frame_bytes
-        while len(frame := os.pread(self._log, size, at)) == size:
-            if FRAME.unpack_from(frame)[2:4] != self._header.salts:
-                break
+        while len(frame := os.pread(self._log, size, at)) == size and self._header.owns(frame):
             found.append(frame)
             at += size
         return found
@@ -200,10 +205,8 @@ def fold(log: int, database: int) -> None:
     """Where the newest version of each page is in the log."""
     length = 0
     open_transaction: dict[int, int] = {}
-    while header is not None and len(frame := os.pread(log, FRAME.size, at)) == FRAME.size:
-        number, ends, *salts, _, _ = FRAME.unpack(frame)
-        if tuple(salts) != header.salts:
-            break
+    while header is not None and header.owns(frame := os.pread(log, FRAME.size, at)):
+        number, ends, *_ = FRAME.unpack(frame)
         open_transaction[number] = at + FRAME.size
         if ends:
             pages |= open_transaction
