@@ -356,6 +356,27 @@ def give_two_logs(crowd: Crowd) -> None:
     assert (one.agreement.agreed, two.agreement.agreed, three_.agreement.agreed) == (5, 7, 7)
 
 
+def test_a_failure_of_this_copy_alone_has_no_refusal_of_the_majority_left_out(crowd: Crowd) -> None:
+    """They may have changed something before they refused, as for a failed login."""
+    one, two, three_ = three(crowd, 1)
+    failed, refused = (status.to_bytes(2, "big").ljust(len(UNKNOWN), b"\0") for status in (500, 403))
+    one.give(failed)
+    one.rebuild()
+    for copy in (one, two, three_):
+        copy.give(refused)
+    crowd.pass_time()
+    assert (one.agreement.agreed, one.agreement.failure(1)) == (1, b"")
+
+
+def test_a_start_from_a_snapshot_forgets_no_answers_before_it(crowd: Crowd) -> None:
+    """Should that snapshot be damaged later, the copy executes them again, and has to be held to them."""
+    one, *_ = three(crowd)
+    crowd.execute()
+    one.agreement.secure()
+    one.restart(5)
+    assert one.agreement._ledger.get(1) == answer(1)
+
+
 def answers_to(request_id: bytes, count: int) -> list[bytes]:
     return [to_request(request_id, answer(index)) for index in range(1, 1 + count)]
 

@@ -37,6 +37,7 @@ class Drilling:
     def __init__(self, number: int, directory: Path, mesh: Mesh, log: list[Batch]) -> None:
         self.copy = Copy(number, directory / "snapshots", mesh, log, entries=DISTANCE)
         self.home = directory / "drill"
+        (self.home / "app").mkdir(parents=True)
         self.report: DrillReport | Exception = DrillReport("passed")
         self.seen: list[tuple[list[int], int, int]] = []
         """Of each drill: the indices of its snapshots, and the first and the last of the log it was given."""
@@ -51,6 +52,7 @@ class Drilling:
         self._running = [asyncio.create_task(part.run()) for part in (self.drill, trimmer)]
 
     async def perform(self) -> DrillReport:
+        assert not (self.home / "app").exists(), "what a killed drill has left is gone"
         log = copied_log(self.home / WORK)
         held = [snapshot.index for snapshot in SnapshotStore(self.home / WORK, "test").held]
         self.seen.append((held, log[0].first_index, log[-1].first_index))

@@ -217,6 +217,17 @@ async def test_a_service_that_closes_after_each_answer_is_connected_to_anew(
     assert service.connections == 3
 
 
+@pytest.mark.parametrize(("data", "connections"), [(GET, 1), (POST, 2)])
+async def test_nothing_follows_a_refused_body_on_its_connection(
+    service: TinyService, connect: Connect, data: bytes, connections: int
+) -> None:
+    """The service may not have read it."""
+    service.answer = raw(http(b"", 404))
+    one = connect(service)
+    assert [await ask(one, data) for _ in range(2)] == [Outcome(404, b"", b"")] * 2
+    assert service.connections == connections
+
+
 async def test_bytes_beyond_an_answer_are_not_taken_for_the_next(service: TinyService, connect: Connect) -> None:
     service.answer = raw(http(b"mine") + http(b"whose?"))
     one = connect(service)

@@ -47,6 +47,7 @@ from outlive.replica.answers import (
     has_failed,
     is_made_good,
     of_other_requests,
+    status_of,
     without_fields,
 )
 from outlive.replica.kept_ledger import KeptLedger
@@ -129,8 +130,9 @@ class Agreement:
         """The last answer that this replica still knew of when it was started."""
         self._excused: set[tuple[Index, Index, bool]] = set()
         """From where to where nobody is held to what was agreed."""
-        self._failed: set[Index] = set()
-        """Commands that failed at most copies, and that this one would do now: they are not executed again."""
+        self._failed: dict[Index, bytes] = {}
+        """Commands that failed with that status, and that this copy would do now. They are not executed again, unless
+        the failure was its own, and the majority gives another answer."""
         self._looking_on: tuple[WrongAnswer, Index] | None = None
         """The first of them that the service has done, as it stands, and up to where others are looked for."""
         self.drill_skips: frozenset[Index] = frozenset()
@@ -226,7 +228,7 @@ class Agreement:
         if index in self.drill_skips:
             return SAID_503
         answer = self._ledger.get(index)
-        return answer if index in self._failed and has_failed(answer) else b""
+        return answer if self._failed.get(index) == status_of(answer) else b""
 
     def given(self, index: Index) -> bytes:
         """Return the answer that this copy stands by, to a command that is not agreed; nothing if it gave none."""
@@ -244,6 +246,10 @@ class Agreement:
     def bound_forgotten(self, until: Index) -> None:
         """Learn that it knows of all answers it gave to commands after `until`."""
         self._ledger.bound_forgotten(until)
+
+    def secure(self) -> None:
+        """Have the disk know how far answers are agreed. A start from a later snapshot would drop them all."""
+        self._ledger.secure(self.agreed)
 
     def close(self) -> None:
         """Be silent, and have all reach the disk."""
@@ -475,8 +481,8 @@ class Agreement:
         index, ours, agreed = difference
         dealt_with = has_failed(agreed) and any(first <= index <= last for first, last, _ in self._excused)
         if is_made_good(agreed, ours) or (dealt_with and not alike(agreed, ours)):
-            self._failed.add(index)
-        return index in self._failed
+            self._failed[index] = status_of(agreed)
+        return self._failed.get(index) == status_of(agreed)
 
     def _skip(self, index: Index) -> None:
         """Take everything up to `index` as agreed, though it is not known what the answers were.

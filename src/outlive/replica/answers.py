@@ -134,6 +134,11 @@ def without_fields(digests: bytes) -> bytes:
     return bytes(rest)
 
 
+def status_of(digest: bytes) -> bytes:
+    """Return the part of a digest that tells the status."""
+    return digest[:_STATUS_BYTES]
+
+
 def has_failed(digest: bytes) -> bool:
     """Say whether the service refused or failed; 502 may stand for an answer that was cut off after all was done."""
     status = int.from_bytes(digest[:_STATUS_BYTES], "big")

@@ -179,6 +179,7 @@ class Drill:
     # --- what --------------------------------------------------------------------------------------------------------
 
     async def _carry_out(self, start: Snapshot, end: Snapshot) -> None:
+        await asyncio.to_thread(remove_tree, self._stage.home)  # a stand-in that was killed has left its state there
         await asyncio.to_thread(_lay_out, self._work, start, end)
         if await self._copy_log(start.slot, self._ordering.status().point):
             self._judge(self.review(await self._stage.perform(), end), start, end)

@@ -62,7 +62,7 @@ class KeptLedger(Ledger):
         self._synced = True
         """The disk has all that was written."""
         self._urgent = False
-        """A failure is among what is not written yet."""
+        """The next write waits for the disk."""
         self._load()
 
     def put(self, first: Index, digests: bytes) -> None:
@@ -109,6 +109,11 @@ class KeptLedger(Ledger):
             self._anew = self._failing = self._synced = self._urgent = False
             self._begun = True
             self._changed = None
+
+    def secure(self, agreed: Index) -> None:
+        """As `keep`, but write `agreed` for its own sake, and wait for the disk."""
+        self._changed, self._urgent = self._changed or self.last + 1, True
+        self.keep(agreed)
 
     def sync(self) -> None:
         """Have the disk take what was written; blocks."""

@@ -81,6 +81,8 @@ class Connection(asyncio.Protocol):
         """When the answer under way was first seen to be a stream of events."""
         self._used = False
         """It has brought an answer."""
+        self._sent_body = False
+        """The last call had one."""
 
     @property
     def open(self) -> bool:
@@ -104,6 +106,7 @@ class Connection(asyncio.Protocol):
     def call(self, data: bytes, method: bytes, done: Callable[[Answer], None]) -> None:
         """Send a request; `done` is called once, from a later event."""
         self._parser.expect(method)
+        self._sent_body = data.find(b"\r\n\r\n") + 4 < len(data)
         if not self._calls:
             self.moved_at = self._loop.time()
             self._write(data)
@@ -153,7 +156,9 @@ class Connection(asyncio.Protocol):
             while outcome is not None:
                 self.moved_at = self._loop.time()
                 # After a failure many a service closes without saying so (uvicorn): a call sent there would be lost.
-                ending = not self._parser.keep_alive or (outcome.status >= 500 and len(self._calls) == 1)
+                # Others refuse without reading the body (http.server), and take it for the start of the next call.
+                spoiled = outcome.status >= (400 if self._sent_body else 500) and len(self._calls) == 1
+                ending = spoiled or not self._parser.keep_alive
                 if ending and self._transport is not None:
                     self._transport.close()
                 self._used = True
