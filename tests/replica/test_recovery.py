@@ -448,6 +448,24 @@ async def test_what_failed_everywhere_is_not_made_good_by_one_copy(copy: Copy) -
     assert copy.tiny.bodies() == [b"2"]
 
 
+@pytest.mark.parametrize(("refusals", "executed"), [(1, [b"1"]), (9, [])])
+async def test_what_failed_everywhere_is_left_out_only_if_it_is_refused_twice(
+    copy: Copy, refusals: int, executed: list[bytes]
+) -> None:
+    """One refusal may be this copy's own fault. It would lack what the request changed at the others."""
+
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(http(b"", 409 if copy.process.restarts < refusals else 500))
+
+    copy.tiny.answer = respond
+    failed = AnswerDigest()(Outcome(500, b"", b""))
+    copy.majority.agreement.on_message(ReplicaId(2), CODEC.encode(Answers(1, failed, 1, 1, 0, AnswerDigest().kind)))
+    copy.run()
+    copy.deliver(1)
+    await copy.ready(1)
+    assert (copy.tiny.bodies(), copy.majority.rulings.halting) == (executed, None)
+
+
 async def test_what_was_cut_off_in_the_middle_of_its_answer_is_done_again(copy: Copy) -> None:
     """The others hold it, and all that they answered later rests on it."""
     digest_of = AnswerDigest()

@@ -133,6 +133,8 @@ class Agreement:
         self._failed: dict[Index, bytes] = {}
         """Commands that failed with that status, and that this copy would do now. They are not executed again, unless
         the failure was its own, and the majority gives another answer."""
+        self._refused: set[Index] = set()
+        """Those that this copy has refused (4xx) instead. Once, that may be its own fault, so they are tried again."""
         self._looking_on: tuple[WrongAnswer, Index] | None = None
         """The first of them that the service has done, as it stands, and up to where others are looked for."""
         self.drill_skips: frozenset[Index] = frozenset()
@@ -461,7 +463,7 @@ class Agreement:
         self._differs_at = difference.at
         if left_out := self._leaves_out(difference):
             log.warning(LEFT_OUT, index=difference.at, hint="have the service change nothing in a request that fails")
-        if left_out and self.executed < self.agreed:
+        if (left_out or is_made_good(difference.agreed, difference.ours)) and self.executed < self.agreed:
             self._looking_on = difference, self.agreed
             self.on_wrong_past(difference.at)  # the sidecar may die before the rebuild
         else:
@@ -480,7 +482,9 @@ class Agreement:
         """Say whether a command that was executed here will be left out, since it had failed at most copies."""
         index, ours, agreed = difference
         dealt_with = has_failed(agreed) and any(first <= index <= last for first, last, _ in self._excused)
-        if is_made_good(agreed, ours) or (dealt_with and not alike(agreed, ours)):
+        if is_made_good(agreed, ours) and has_failed(ours) and index not in self._refused:
+            self._refused.add(index)
+        elif is_made_good(agreed, ours) or (dealt_with and not alike(agreed, ours)):
             self._failed[index] = status_of(agreed)
         return self._failed.get(index) == status_of(agreed)
 

@@ -21,7 +21,7 @@ from outlive import limits
 from outlive.durable import replace_file
 from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement, WrongAnswer
-from outlive.replica.answers import NOISE, NOT_EXECUTED, SAID_503, UNKNOWN, AnswerDigest, differing_part
+from outlive.replica.answers import NOISE, NOT_EXECUTED, SAID_503, UNKNOWN, AnswerDigest, differing_part, is_made_good
 from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.notes import FOR_EVER, LogAhead, Unrepeatable
 from outlive.replica.peers import PeerChannel
@@ -202,6 +202,7 @@ class Majority:
         request, body = (b"", b"") if command is None else (command.head, command.body)
         parts = {} if answered is None else self.digest_of.parts(answered.outcome)
         differs = index <= self.agreement.agreed  # else it is only its own earlier answer that it can't give again
+        differs &= not is_made_good(agreed, ours)  # that is left out in the end, so it is no reason to give up
         undone = agreed_status < 400 and status != agreed_status
         self.on_rebuild(
             Trouble(index, differing_part(ours, agreed, parts), local, differs, request, body, undone, parts)
