@@ -15,6 +15,7 @@ SICK = SOUND._replace(seed=8, failure="one value per slot: r1", last=("1 r1 send
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(400)  # it only computes, and stands back behind all other tests
 def test_a_batch_prints_sums_and_hits_and_is_clean(capsys: pytest.CaptureFixture[str]) -> None:
     assert batch("raft", 60) == 0
     out = capsys.readouterr().out
