@@ -99,7 +99,7 @@ def test_what_an_operator_has_to_see_to() -> None:
         "r2 can't go on: command 7 is undecided",
         "dead letters: 2, see `outlive deadletter list`",
     ]
-    assert "reads may differ" in view.troubles([halted, halted | {"digest": "another"}])[1]
+    assert "reads may differ" in view.troubles([READY, READY | {"digest": "another"}])[0]
 
 
 def test_a_message_does_nothing_to_the_terminal() -> None:

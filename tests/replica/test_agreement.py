@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Iterator
 from functools import partial
 
@@ -13,8 +14,9 @@ from tests.replica.crowd import RIGHT, Copy, Crowd, Network, answer
 
 from outlive import limits
 from outlive.errors import StorageBroken
+from outlive.replica import kept_ledger
 from outlive.replica.agreement import WrongAnswer
-from outlive.replica.answers import NOT_EXECUTED, UNKNOWN, to_request
+from outlive.replica.answers import NOT_EXECUTED, SAID_503, UNKNOWN, to_request
 from outlive.replica.notes import FOR_EVER
 from outlive.types import ReplicaId
 
@@ -366,6 +368,23 @@ def test_a_failure_of_this_copy_alone_has_no_refusal_of_the_majority_left_out(cr
         copy.give(refused)
     crowd.pass_time()
     assert (one.agreement.agreed, one.agreement.failure(1)) == (1, b"")
+
+
+def test_a_failure_does_not_count_before_the_disk_has_it(crowd: Crowd, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    copies = three(crowd, 1)
+    crowd.pass_time()
+    with monkeypatch.context() as full:
+        for name in ("_append", "replace_file", "rewrite_file"):
+            full.setattr(kept_ledger, name, refuse)
+        for copy in copies:
+            copy.give(SAID_503)
+        crowd.pass_time()
+        assert [copy.agreement.agreed for copy in copies] == [0, 0, 0]
+    crowd.pass_time()
+    assert crowd.agrees
 
 
 def test_a_start_from_a_snapshot_forgets_no_answers_before_it(crowd: Crowd) -> None:

@@ -154,8 +154,8 @@ def test_digests_that_left_out_other_fields_say_nothing_of_the_fields(file: Path
     assert (after.agreed_at_start, after.forgotten_until) == (1, None)
 
 
-def test_a_file_that_tells_too_little_is_removed(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A later life would take it for all there was."""
+def test_a_file_that_tells_too_little_still_tells_what_it_had(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A later life must not take it for all there was. Nor may it do without: it would not know what had failed."""
     ledger = opened(file, first_life=True)
     ledger.put(1, digests(1))
     ledger.keep(0)
@@ -166,7 +166,7 @@ def test_a_file_that_tells_too_little_is_removed(file: Path, monkeypatch: pytest
         for number in (2, 3):
             ledger.put(number, digests(number))
             ledger.keep(0)
-        assert not file.exists()
+        assert (held(opened(file)), opened(file).forgotten_until) == ((1, digests(1)), None)
         full.undo()
         ledger.settle(0)
     assert [entry["event"] for entry in logs] == ["answers can't be kept"]

@@ -228,6 +228,18 @@ async def test_nothing_follows_a_refused_body_on_its_connection(
     assert service.connections == connections
 
 
+@pytest.mark.parametrize("method", [b"GET", b"DELETE"])
+async def test_a_body_that_nobody_expects_is_the_last_thing_on_its_connection(
+    service: TinyService, connect: Connect, method: bytes
+) -> None:
+    """A service that does not read it would execute it as a request of its own, and at one copy alone."""
+    one = connect(service, depth=4)
+    answers = await asyncio.gather(ask(one, POST.replace(b"POST", method)), ask(one, POST), ask(one, POST))
+    assert [type(answer) for answer in answers] == [Outcome] * 3
+    assert [request.fields.get("connection") for request in service.got] == ["close", None, None]
+    assert service.connections == 2
+
+
 async def test_bytes_beyond_an_answer_are_not_taken_for_the_next(service: TinyService, connect: Connect) -> None:
     service.answer = raw(http(b"mine") + http(b"whose?"))
     one = connect(service)

@@ -125,7 +125,7 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     refused = {row["writes_refused"]: None for row in rows if row.get("writes_refused")}
     lines = [f"writes are refused: {why}" for why in refused]
     told = {(row["applied"], row["digest"]) for row in rows if row.get("digest") and row["state"] == "ready"}
-    if refused and len(told) > len(dict(told)):
+    if len(told) > len(dict(told)):
         lines.append("the copies have different digests, so reads may differ from replica to replica")
     lines += [
         f"{row['name']} can't go on: command {row['undecided']} is undecided" for row in rows if row.get("undecided")

@@ -335,11 +335,16 @@ class Agreement:
         """Tell digests from `first` on, as many as a message holds; return the last."""
         self._ledger.keep(self.agreed)
         first = max(min(first, self.agreed + 1), self._ledger.first)
-        digests = self._ledger.run(first, first + limits.ANSWERS_TOLD_MAX - 1)
+        digests = self._ledger.run(first, min(first + limits.ANSWERS_TOLD_MAX - 1, self._may_tell))
         before = self._ledger.run(max(first - limits.ANSWERS_OVERLAP, self._ledger.first), first - 1)
         message = Answers(first, digests, self.agreed, self._ledger.first, self._now_ms(), self._ledger.kind, before)
         self._channel.send(to, CODEC.encode(message))
         return first + len(digests) // DIGEST_BYTES - 1
+
+    @property
+    def _may_tell(self) -> Index:
+        """The last answer that may count. None that is not agreed does while a failure has not reached the disk."""
+        return self.agreed if self._ledger.urgent else self._ledger.last
 
     def _flush_soon(self, *, more: bool) -> None:
         if more and self._flushing is None:
@@ -421,7 +426,7 @@ class Agreement:
 
     def _told_by(self, voter: ReplicaId, first: Index, last: Index) -> bytes:
         if voter == self._me:
-            return self._ledger.run(first, last)
+            return self._ledger.run(first, min(last, self._may_tell))
         return self._peers[voter].digests(first, last) if voter in self._peers else b""
 
     def _is_split(self, index: Index, told: dict[ReplicaId, bytes], majority: int) -> bool:

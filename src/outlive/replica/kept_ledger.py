@@ -14,6 +14,7 @@ and could take the place of a write that was answered later.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import struct
 from pathlib import Path
@@ -50,6 +51,8 @@ class KeptLedger(Ledger):
         self.forgotten_until: Index | None = 0 if first_life else None
         """This copy may have answered commands up to here and not know it; None while it is not known how far."""
         self._path = path
+        self._outdated = path.with_suffix(".outdated")
+        """The file has this name while it can't be written: what it tells holds, but there was more."""
         self.kind = kind
         self._boot = boot_id().encode()
         self._changed: Index | None = None
@@ -61,8 +64,8 @@ class KeptLedger(Ledger):
         self._failing = False
         self._synced = True
         """The disk has all that was written."""
-        self._urgent = False
-        """The next write waits for the disk."""
+        self.urgent = False
+        """The disk lacks something that it must have before anybody hears of it."""
         self._load()
 
     def put(self, first: Index, digests: bytes) -> None:
@@ -70,7 +73,7 @@ class KeptLedger(Ledger):
         if first > self.last or self.run(first, first + len(digests) // DIGEST_BYTES - 1) != digests:
             super().put(first, digests)
             self._changed = min(self._changed or first, first)
-            self._urgent = self._urgent or any_server_error(digests)
+            self.urgent = self.urgent or any_server_error(digests)
 
     def cut(self, last: Index) -> None:
         """Drop what comes after `last`."""
@@ -89,30 +92,34 @@ class KeptLedger(Ledger):
         self._anew = True
 
     def keep(self, agreed: Index) -> None:
-        """Have the file tell what is held here. If that fails, delete it: that is safer than gaps."""
+        """Have the file tell what is held here. If that fails, it is put aside until it can be written anew."""
         if self._changed is None and not self._anew:
             return
         try:
             if self._anew:
-                write = rewrite_file if self._begun and not self._urgent else replace_file
+                write = rewrite_file if self._begun and not self.urgent else replace_file
                 write(self._path, self._head(self._boot) + self._change(agreed, self.first), 0o600)
             else:
                 _append(self._path, self._change(agreed, self._changed or self.first))
-                if self._urgent:
+                if self.urgent:
                     fsync_path(self._path)
         except OSError as error:
             if not self._failing:
                 log.error("answers can't be kept", file=str(self._path), why=error.strerror)
-            self._path.unlink(missing_ok=True)
+            with contextlib.suppress(FileNotFoundError):
+                self._path.replace(self._outdated)
             self._anew = self._failing = True
+            self._begun = False
         else:
-            self._anew = self._failing = self._synced = self._urgent = False
+            if not self._begun:
+                self._outdated.unlink(missing_ok=True)
+            self._anew = self._failing = self._synced = self.urgent = False
             self._begun = True
             self._changed = None
 
     def secure(self, agreed: Index) -> None:
         """As `keep`, but write `agreed` for its own sake, and wait for the disk."""
-        self._changed, self._urgent = self._changed or self.last + 1, True
+        self._changed, self.urgent = self._changed or self.last + 1, True
         self.keep(agreed)
 
     def sync(self) -> None:
@@ -145,15 +152,16 @@ class KeptLedger(Ledger):
 
     def _load(self) -> None:
         """Take what the file tells, up to where it ends or was not written wholly. Raises StorageBroken."""
+        is_current = self._path.exists()
         try:
-            data = self._path.read_bytes()
+            data = (self._path if is_current else self._outdated).read_bytes()
         except FileNotFoundError:
             return
         if len(data) < _HEAD.size:
             return
         kind, boot, forgotten = _HEAD.unpack_from(data)
-        had_power = boot in (_SETTLED, self._boot)
-        if had_power and forgotten != _NOT_KNOWN:
+        is_whole = is_current and boot in (_SETTLED, self._boot)
+        if is_whole and forgotten != _NOT_KNOWN:
             self.forgotten_until = forgotten
         place = _HEAD.size
         while len(data) >= place + _CRC.size + _CHANGE.size:
@@ -161,9 +169,10 @@ class KeptLedger(Ledger):
             agreed, first, count = _CHANGE.unpack_from(data, place + _CRC.size)
             end = place + _CRC.size + _CHANGE.size + count * DIGEST_BYTES
             if crc32(data[place + _CRC.size : end]) != crc:
-                if had_power and end <= len(data) and any(data[place:]):  # a kill cuts it short, a power cut zeroes it
-                    hint = "remove the file, and start this replica while the others are up"
-                    raise StorageBroken(f"damaged at byte {place} - {self._path}", hint)
+                if is_whole and end <= len(data) and any(data[place:]):  # a kill cuts it short, a power cut zeroes it
+                    raise StorageBroken(
+                        f"damaged at byte {place} - {self._path}", "let this replica rejoin as a new member"
+                    )
                 self.forgotten_until = None
                 break
             if place == _HEAD.size:

@@ -24,6 +24,8 @@ from outlive.protocols.responses import BadResponse, ResponseParser
 from outlive.types import Outcome
 
 RESTARTING = "the service is being restarted"
+BODILESS_METHODS = frozenset((*SAFE_METHODS, b"DELETE"))
+"""Services may not read a body that comes with these, and then execute it as the next request."""
 
 
 class Fate(enum.Enum):
@@ -83,6 +85,8 @@ class Connection(asyncio.Protocol):
         """It has brought an answer."""
         self._sent_body = False
         """The last call had one."""
+        self._sent_last = False
+        """The service was told to read no other call here."""
 
     @property
     def open(self) -> bool:
@@ -101,12 +105,14 @@ class Connection(asyncio.Protocol):
     @property
     def room(self) -> bool:
         """Say whether one more call may be sent now: the answer that has begun may be the last."""
-        return len(self._calls) < self._depth and self._parser.keep_alive
+        return len(self._calls) < self._depth and self._parser.keep_alive and not self._sent_last
 
     def call(self, data: bytes, method: bytes, done: Callable[[Answer], None]) -> None:
         """Send a request; `done` is called once, from a later event."""
         self._parser.expect(method)
         self._sent_body = data.find(b"\r\n\r\n") + 4 < len(data)
+        if self._sent_body and method in BODILESS_METHODS:
+            data, self._sent_last = data.replace(b"\r\n", b"\r\nConnection: close\r\n", 1), True
         if not self._calls:
             self.moved_at = self._loop.time()
             self._write(data)
@@ -157,8 +163,8 @@ class Connection(asyncio.Protocol):
                 self.moved_at = self._loop.time()
                 # After a failure many a service closes without saying so (uvicorn): a call sent there would be lost.
                 # Others refuse without reading the body (http.server), and take it for the start of the next call.
-                spoiled = outcome.status >= (400 if self._sent_body else 500) and len(self._calls) == 1
-                ending = spoiled or not self._parser.keep_alive
+                spoiled = self._sent_last or outcome.status >= (400 if self._sent_body else 500)
+                ending = (spoiled and len(self._calls) == 1) or not self._parser.keep_alive
                 if ending and self._transport is not None:
                     self._transport.close()
                 self._used = True
