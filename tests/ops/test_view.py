@@ -99,7 +99,9 @@ def test_what_an_operator_has_to_see_to() -> None:
         "r2 can't go on: command 7 is undecided",
         "dead letters: 2, see `outlive deadletter list`",
     ]
-    assert "reads may differ" in view.troubles([READY, READY | {"digest": "another"}])[0]
+    settled = READY | {"confirmed": 12}
+    assert "reads may differ" in view.troubles([settled, settled | {"digest": "another"}])[0]
+    assert view.troubles([settled, settled | {"digest": "another", "confirmed": 11}]) == []
 
 
 def test_a_message_does_nothing_to_the_terminal() -> None:

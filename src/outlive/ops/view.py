@@ -124,8 +124,7 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     """What an operator has to see to, each in a line."""
     refused = {row["writes_refused"]: None for row in rows if row.get("writes_refused")}
     lines = [f"writes are refused: {why}" for why in refused]
-    told = {(row["applied"], row["digest"]) for row in rows if row.get("digest") and row["state"] == "ready"}
-    if len(told) > len(dict(told)):
+    if _digests_differ(rows):
         lines.append("the copies have different digests, so reads may differ from replica to replica")
     lines += [
         f"{row['name']} can't go on: command {row['undecided']} is undecided" for row in rows if row.get("undecided")
@@ -139,6 +138,14 @@ def troubles(rows: Sequence[Row]) -> list[str]:
         lines.append(f"a restore or its drill failed at {kept}: `outlive logs` says why; no log is cut meanwhile")
     count = max((row.get("dead_letters") or 0 for row in rows), default=0)
     return [*lines, f"dead letters: {count}, see `outlive deadletter list`"] if count else lines
+
+
+def _digests_differ(rows: Sequence[Row]) -> bool:
+    """Say whether two ready copies differ at one index. An answer that is not confirmed yet may still be dropped."""
+    settled = [
+        row for row in rows if row.get("digest") and row["state"] == "ready" and row["confirmed"] == row["applied"]
+    ]
+    return len({(row["applied"], row["digest"]) for row in settled}) > len({row["applied"] for row in settled})
 
 
 def message(line: str, head: str, body: bytes) -> str:
