@@ -7,12 +7,13 @@ import errno
 import pytest
 from structlog.testing import capture_logs
 from tests.files.test_image import tree
-from tests.files.trio import ONE, THREE, TWO, Trio
+from tests.files.trio import ONE, THREE, TWO, Life, Trio
 from tests.ordering.cluster import until
 
 from outlive import limits
 from outlive.errors import StorageBroken
 from outlive.files import catch_up
+from outlive.types import Index
 
 
 async def test_one_that_missed_more_than_the_log_holds_gets_the_image(
@@ -40,14 +41,24 @@ async def test_one_that_missed_more_than_the_log_holds_gets_the_image(
     assert await trio.ask("GET") == told
 
 
+async def cut_log(life: Life, end: Index) -> None:
+    """Cut it where the image is stored, once the replica has heard that its peer is that far too."""
+    mirror, transfer = life.copy.mirror, life.copy.transfer
+    await until(lambda: mirror.stored.base.index >= end and bool(transfer.live()))
+    base = mirror.stored.base
+    await until(lambda: not transfer.behind(base.index + 1))
+    life.host.ordering.trim(base)
+
+
 async def test_a_follower_does_not_pass_its_damage_on(trio: Trio, monkeypatch: pytest.MonkeyPatch) -> None:
     """Two with the same damage would outvote the sound replica, and it would drop its files."""
-    monkeypatch.setattr(limits, "LOG_KEPT_BYTES", 2000)
     monkeypatch.setattr(limits, "IMAGE_STORE_SECONDS", 0.1)
     monkeypatch.setattr(catch_up, "WAITING_TURNS_MAX", 1000)
     await trio.start(ONE, TWO)
-    while not all(life.host.ordering.base.index for life in trio.lives.values()):
-        await trio.ask("POST", "more")
+    await trio.ask("POST", "one")
+    end = trio.lives[trio.executing()].copy.mirror.index
+    for life in trio.lives.values():
+        await cut_log(life, end)
     follower = next(life for life in trio.lives.values() if not life.executes)
     (follower.copy.mirror.image.files / "damage").touch()
     await trio.start(THREE)

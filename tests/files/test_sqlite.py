@@ -114,7 +114,8 @@ def test_the_image_holds_what_was_committed(seed: int, make: Make, tmp_path: Pat
         users.close()
 
 
-def test_frames_that_were_committed_without_their_salts_reach_the_database(make: Make, tmp_path: Path) -> None:
+@pytest.mark.parametrize("seen", [True, False])
+def test_frames_committed_without_salts_reach_the_database(seen: bool, make: Make, tmp_path: Path) -> None:
     """Some releases of SQLite write those after a large savepoint was rolled back. Checkpoints take them as others."""
     pair, draw = make(), random.Random(1)
     with contextlib.closing(sqlite3.connect(pair.root / "notes.db", isolation_level=None)) as database:
@@ -127,10 +128,26 @@ def test_frames_that_were_committed_without_their_salts_reach_the_database(make:
         for step in ("ROLLBACK TO import", "RELEASE import", "INSERT INTO notes VALUES ('failed')", "COMMIT"):
             database.execute(step)
         for step in ("INSERT INTO notes VALUES ('after')", "PRAGMA wal_checkpoint", "INSERT INTO bulk VALUES (1)"):
-            pair.look()
+            if seen:
+                pair.look()
             database.execute(step).fetchall()
         pair.look()
         assert dump(pair.image.files, tmp_path / "one") == [*database.iterdump()]
+
+
+def test_what_a_rollback_has_left_in_the_log_is_not_sent_with_each_commit(make: Make) -> None:
+    """Those frames have no salts either."""
+    pair, draw = make(), random.Random(1)
+    with contextlib.closing(sqlite3.connect(pair.root / "notes.db", isolation_level=None)) as database:
+        database.executescript("PRAGMA journal_mode=WAL; PRAGMA cache_size=5; PRAGMA synchronous=OFF")
+        database.executescript("CREATE TABLE notes (text); CREATE TABLE bulk (k PRIMARY KEY); BEGIN")
+        database.executemany("INSERT INTO bulk VALUES (?)", ((draw.randbytes(100).hex(),) for _ in range(1000)))
+        database.execute("ROLLBACK")
+        database.executescript("PRAGMA wal_checkpoint; INSERT INTO notes VALUES (0)")
+        pair.look()
+        for number in range(100):
+            database.execute("INSERT INTO notes VALUES (?)", (number,))
+            assert sum(len(change.data) for change in pair.look() if isinstance(change, Write)) < 20_000
 
 
 WRITER = """

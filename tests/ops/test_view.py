@@ -100,8 +100,8 @@ def test_what_an_operator_has_to_see_to() -> None:
         "dead letters: 2, see `outlive deadletter list`",
     ]
     settled = READY | {"confirmed": 12}
-    assert "reads may differ" in view.troubles([settled, settled | {"digest": "another"}])[0]
-    assert view.troubles([settled, settled | {"digest": "another", "confirmed": 11}]) == []
+    assert "reads may differ" in view.unequal_digests([settled, DOWN, settled | {"digest": "another"}])[0]
+    assert view.unequal_digests([settled, settled | {"digest": "another", "confirmed": 11}]) == []
 
 
 def test_a_message_does_nothing_to_the_terminal() -> None:

@@ -8,6 +8,9 @@ import pytest
 import uvloop
 from tests.replica.parts import TinyService
 
+from outlive.protocols.fields import HttpLimits
+from outlive.replica.upstream import Upstream
+
 ASYNCIO: Mapping[str, Callable[[], asyncio.AbstractEventLoop]] = {"asyncio": asyncio.new_event_loop}
 
 
@@ -35,3 +38,21 @@ async def service() -> AsyncIterator[TinyService]:
     await tiny.start()
     yield tiny
     await tiny.stop()
+
+
+@pytest.fixture
+async def connect() -> AsyncIterator[Callable[..., Upstream]]:
+    """Makes ways to a service, and closes them after the test."""
+    opened: list[Upstream] = []
+
+    def connect(
+        service: TinyService | str, connections_max: int = 1, *, depth: int = 1, retry_lost: bool = False
+    ) -> Upstream:
+        address = service if isinstance(service, str) else service.address
+        http_limits = HttpLimits(response_body_bytes_max=1000)
+        opened.append(Upstream(address, http_limits, connections_max, depth=depth, retry_lost=retry_lost))
+        return opened[-1]
+
+    yield connect
+    for one in opened:
+        await one.close()

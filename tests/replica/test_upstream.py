@@ -6,7 +6,7 @@ import asyncio
 import errno
 import socket
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -25,7 +25,6 @@ from tests.replica.parts import (
 )
 
 from outlive import limits
-from outlive.protocols.fields import HttpLimits
 from outlive.replica import upstream
 from outlive.replica.upstream import CallFailed, Fate, Upstream
 from outlive.types import Outcome
@@ -40,23 +39,6 @@ def post(body: bytes) -> bytes:
 POST = post(b"x")
 
 Connect = Callable[..., Upstream]
-
-
-@pytest.fixture
-async def connect() -> AsyncIterator[Connect]:
-    opened: list[Upstream] = []
-
-    def connect(
-        service: TinyService | str, connections_max: int = 1, *, depth: int = 1, retry_lost: bool = False
-    ) -> Upstream:
-        address = service if isinstance(service, str) else service.address
-        http_limits = HttpLimits(response_body_bytes_max=1000)
-        opened.append(Upstream(address, http_limits, connections_max, depth=depth, retry_lost=retry_lost))
-        return opened[-1]
-
-    yield connect
-    for one in opened:
-        await one.close()
 
 
 async def ask(one: Upstream, data: bytes = GET) -> upstream.Answer:
@@ -226,18 +208,6 @@ async def test_nothing_follows_a_refused_body_on_its_connection(
     one = connect(service)
     assert [await ask(one, data) for _ in range(2)] == [Outcome(404, b"", b"")] * 2
     assert service.connections == connections
-
-
-@pytest.mark.parametrize("method", [b"GET", b"DELETE"])
-async def test_a_body_that_nobody_expects_is_the_last_thing_on_its_connection(
-    service: TinyService, connect: Connect, method: bytes
-) -> None:
-    """A service that does not read it would execute it as a request of its own, and at one copy alone."""
-    one = connect(service, depth=4)
-    answers = await asyncio.gather(ask(one, POST.replace(b"POST", method)), ask(one, POST), ask(one, POST))
-    assert [type(answer) for answer in answers] == [Outcome] * 3
-    assert [request.fields.get("connection") for request in service.got] == ["close", None, None]
-    assert service.connections == 2
 
 
 async def test_bytes_beyond_an_answer_are_not_taken_for_the_next(service: TinyService, connect: Connect) -> None:
@@ -514,108 +484,3 @@ async def test_an_answer_may_lead_to_the_next_call(service: TinyService, connect
     one.call(POST, b"POST", again)
     await until(lambda: len(answers) == 50)
     assert service.connections == 1
-
-
-# --- several calls on one connection ---------------------------------------------------------------------------------
-
-
-class Pipeline:
-    """Four calls on one connection, and their answers in the order in which they came."""
-
-    def __init__(self, one: Upstream) -> None:
-        self.answers: list[tuple[bytes, upstream.Answer]] = []
-        for body in (b"a", b"b", b"c", b"d"):
-            one.call(post(body), b"POST", lambda answer, body=body: self.answers.append((body, answer)))  # type: ignore[misc]
-
-    async def answered(self) -> list[tuple[bytes, bytes | Fate]]:
-        """Return what came of each call, once all are answered."""
-        await until(lambda: len(self.answers) == 4)
-        return [(body, answer.fate if isinstance(answer, CallFailed) else answer.body) for body, answer in self.answers]
-
-
-async def test_answers_that_come_together_are_matched_in_order(service: TinyService, connect: Connect) -> None:
-    held = Held()
-    service.answer = held.keep
-    pipeline = Pipeline(connect(service, depth=4))
-    await held.gets(b"a", b"b", b"c", b"d")
-    held.answer_all()
-    assert await pipeline.answered() == [(b"a", b"a"), (b"b", b"b"), (b"c", b"c"), (b"d", b"d")]
-    assert service.connections == 1
-
-
-async def test_no_more_calls_are_on_a_connection_than_its_depth(service: TinyService, connect: Connect) -> None:
-    held = Held()
-    service.answer = held.keep
-    pipeline = Pipeline(connect(service, depth=3))
-    await held.gets(b"a", b"b", b"c")
-    held.answer_all()
-    await held.gets(b"d")
-    held.answer_all()
-    assert await pipeline.answered() == [(b"a", b"a"), (b"b", b"b"), (b"c", b"c"), (b"d", b"d")]
-
-
-@pytest.mark.parametrize(
-    ("last", "second", "first_failed"),
-    [
-        (http(b"b", fields=b"Connection: close\r\n"), b"b", Fate.LOST),
-        (b"HTTP/1.1 200 OK\r\n\r\nb", b"b", Fate.LOST),
-        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nb", Fate.BROKEN, Fate.LOST),
-        (b"nonsense\r\n", Fate.LOST, Fate.LOST),
-        (b"", Fate.LOST, Fate.LOST),
-    ],
-)
-async def test_what_is_known_of_calls_behind_the_end_of_a_connection(
-    service: TinyService, connect: Connect, last: bytes, second: bytes | Fate, first_failed: Fate
-) -> None:
-    held = Held()
-    service.answer = held.keep
-    pipeline = Pipeline(connect(service, depth=4))
-    await held.gets(b"a", b"b", b"c", b"d")
-    _, writer = held.waiting[0]
-    writer.write(http(b"a") + last)
-    writer.close()
-    assert await pipeline.answered() == [(b"a", b"a"), (b"b", second), (b"c", first_failed), (b"d", Fate.LOST)]
-
-
-async def test_calls_behind_an_answer_that_ends_a_fresh_connection_are_lost(
-    service: TinyService, connect: Connect
-) -> None:
-    held = Held()
-    service.answer = held.keep
-    pipeline = Pipeline(connect(service, depth=4))
-    await held.gets(b"a", b"b", b"c", b"d")
-    _, writer = held.waiting[0]
-    writer.write(b"HTTP/1.1 200 OK\r\n\r\na")
-    writer.close()
-    assert await pipeline.answered() == [(b"a", b"a"), *((body, Fate.LOST) for body in (b"b", b"c", b"d"))]
-
-
-async def test_a_call_behind_the_head_of_a_last_answer_takes_the_next_connection(
-    service: TinyService, connect: Connect
-) -> None:
-    held = Held()
-    service.answer = held.keep
-    lane = connect(service, depth=4)
-    first = asyncio.create_task(ask(lane, post(b"a")))
-    await held.gets(b"a")
-    _, writer = held.waiting.pop()
-    head, _, body = http(b"a", fields=b"Connection: close\r\n").partition(b"\r\n\r\n")
-    writer.write(head + b"\r\n\r\n")
-    await until(lambda: not lane._with_room[0].room)
-    second = asyncio.create_task(ask(lane, post(b"b")))
-    await asyncio.sleep(0)
-    writer.write(body)
-    assert await first == Outcome(200, b"", b"a")
-    await held.gets(b"b")
-    held.answer_all()
-    assert await second == Outcome(200, b"", b"b")
-
-
-async def test_only_the_first_of_hung_calls_was_silent(
-    service: TinyService, connect: Connect, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 0.1)
-    monkeypatch.setattr(limits, "SERVICE_WATCH_SECONDS", 0.02)
-    service.answer = hang
-    pipeline = Pipeline(connect(service, depth=4))
-    assert await pipeline.answered() == [(b"a", Fate.SILENT), *((body, Fate.LOST) for body in (b"b", b"c", b"d"))]

@@ -54,12 +54,12 @@ class _Header(NamedTuple):
     def frame_bytes(self) -> int:
         return FRAME.size + self.page_bytes
 
-    def owns(self, frame: bytes) -> bool:
-        """Say whether these bytes begin a frame of this log. Space that was never written has no page number."""
+    def owns(self, frame: bytes, *, committed: bool) -> bool:
+        """Say whether these bytes begin a frame of this log. Without salts, it may be what a rollback has left."""
         if len(frame) < FRAME.size:
             return False
         number, _, *salts, _, _ = FRAME.unpack_from(frame)
-        return number > 0 and tuple(salts) in (self.salts, (0, 0))
+        return tuple(salts) == self.salts or (committed and number > 0 and not any(salts))
 
     def follows(self, old: _Header) -> bool:
         """Say whether a log began anew with nothing else since `old`."""
@@ -96,6 +96,9 @@ class WalFollower:
             return self._news()
         if header is None or not header.follows(self._header) or not self._has_rest(header):
             return None
+        after = os.pread(self._log, FRAME.size, self._committed + len(self._frames()) * header.frame_bytes)
+        if self._header.owns(after, committed=True):
+            return None  # it has no salts, and nothing tells any more whether it was committed
         return None if self._is_long(header, HEADER.size) else [*self._fold(), *self._begin(header)]
 
     def _last_committed(self) -> bytes | None:
@@ -107,12 +110,12 @@ class WalFollower:
             return b""
         size = self._header.frame_bytes
         frame = os.pread(self._log, size, self._committed - size)
-        return frame if len(frame) == size and self._header.owns(frame) else None
+        return frame if len(frame) == size and self._header.owns(frame, committed=True) else None
 
     def _is_long(self, header: _Header, start: int) -> bool:
         """Say whether more frames follow `start` than may be held in memory."""
         far = start + limits.UNSHIPPED_BYTES_MAX // header.frame_bytes * header.frame_bytes
-        return header.owns(os.pread(self._log, FRAME.size, far))
+        return header.owns(os.pread(self._log, FRAME.size, far), committed=False)
 
     def _begin(self, header: _Header) -> list[Change]:
         """Follow the log from its header on; return all that it holds."""
@@ -133,7 +136,8 @@ class WalFollower:
     def _frames(self) -> list[bytes]:
         """Return the frames that may still change."""
         found, at, size = [], self._committed, self._header.frame_bytes
-        while len(frame := os.pread(self._log, size, at)) == size and self._header.owns(frame):
+        end = HEADER.size + self._count_committed() * size
+        while len(frame := os.pread(self._log, size, at)) == size and self._header.owns(frame, committed=at < end):
             found.append(frame)
             at += size
         return found
@@ -199,13 +203,13 @@ def uses_log(database: bytes) -> bool:
 
 
 def fold(log: int, database: int) -> None:
-    """Put what is committed in a log into its database, as SQLite does."""
+    """Put what is committed in a log into its database, as SQLite does. It has been cut after its last commit."""
     header, at = _Header.read(log), HEADER.size
     pages: dict[int, int] = {}
     """Where the newest version of each page is in the log."""
     length = 0
     open_transaction: dict[int, int] = {}
-    while header is not None and header.owns(frame := os.pread(log, FRAME.size, at)):
+    while header is not None and header.owns(frame := os.pread(log, FRAME.size, at), committed=True):
         number, ends, *_ = FRAME.unpack(frame)
         open_transaction[number] = at + FRAME.size
         if ends:

@@ -38,7 +38,8 @@ def status(
         return
     console = view.console(color, talk=False)
     console.print(view.table(answer["replicas"]))
-    for line in (*view.progress(answer["replicas"]), *view.troubles(answer["replicas"])):
+    rows = answer["replicas"]
+    for line in (*view.progress(rows), *view.troubles(rows), *view.unequal_digests(rows)):
         console.print(line, markup=False, soft_wrap=True)
 
 

@@ -124,8 +124,6 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     """What an operator has to see to, each in a line."""
     refused = {row["writes_refused"]: None for row in rows if row.get("writes_refused")}
     lines = [f"writes are refused: {why}" for why in refused]
-    if _digests_differ(rows):
-        lines.append("the copies have different digests, so reads may differ from replica to replica")
     lines += [
         f"{row['name']} can't go on: command {row['undecided']} is undecided" for row in rows if row.get("undecided")
     ]
@@ -140,12 +138,12 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     return [*lines, f"dead letters: {count}, see `outlive deadletter list`"] if count else lines
 
 
-def _digests_differ(rows: Sequence[Row]) -> bool:
-    """Say whether two ready copies differ at one index. An answer that is not confirmed yet may still be dropped."""
-    settled = [
-        row for row in rows if row.get("digest") and row["state"] == "ready" and row["confirmed"] == row["applied"]
-    ]
-    return len({(row["applied"], row["digest"]) for row in settled}) > len({row["applied"] for row in settled})
+def unequal_digests(rows: Sequence[Row]) -> list[str]:
+    """A line if ready copies differ at one index. That may be harmless, so it is not among the troubles."""
+    ready = [row for row in rows if row.get("digest") and row["state"] == "ready"]
+    told = {(row["applied"], row["digest"]) for row in ready if row["confirmed"] == row["applied"]}
+    line = "digests differ: unless ignored fields were changed, reads may differ from replica to replica"
+    return [line] if len(told) > len({applied for applied, _ in told}) else []
 
 
 def message(line: str, head: str, body: bytes) -> str:

@@ -403,7 +403,7 @@ class Upstream:
     def _answered(self, connection: Connection, waiting: _Waiting, answer: Answer, resets: int) -> None:
         if not isinstance(answer, CallFailed):
             self.heard_at = self._loop.time()
-        if connection in self._full:
+        if connection in self._full and (connection.room or not connection.busy):  # or a queued call loses its place
             del self._full[connection]
             self._with_room.append(connection)
         self._start_queued()

@@ -1,0 +1,137 @@
+"""Several calls to the service on one connection."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from tests.replica.parts import (
+    Held,
+    TinyService,
+    echo,
+    hang,
+    http,
+    until,
+)
+from tests.replica.test_upstream import Connect, ask, post
+
+from outlive import limits
+from outlive.replica import upstream
+from outlive.replica.upstream import CallFailed, Fate, Upstream
+from outlive.types import Outcome
+
+
+class Pipeline:
+    """Four calls on one connection, and their answers in the order in which they came."""
+
+    def __init__(self, one: Upstream) -> None:
+        self.answers: list[tuple[bytes, upstream.Answer]] = []
+        for body in (b"a", b"b", b"c", b"d"):
+            one.call(post(body), b"POST", lambda answer, body=body: self.answers.append((body, answer)))  # type: ignore[misc]
+
+    async def answered(self) -> list[tuple[bytes, bytes | Fate]]:
+        """Return what came of each call, once all are answered."""
+        await until(lambda: len(self.answers) == 4)
+        return [(body, answer.fate if isinstance(answer, CallFailed) else answer.body) for body, answer in self.answers]
+
+
+async def test_answers_that_come_together_are_matched_in_order(service: TinyService, connect: Connect) -> None:
+    held = Held()
+    service.answer = held.keep
+    pipeline = Pipeline(connect(service, depth=4))
+    await held.gets(b"a", b"b", b"c", b"d")
+    held.answer_all()
+    assert await pipeline.answered() == [(b"a", b"a"), (b"b", b"b"), (b"c", b"c"), (b"d", b"d")]
+    assert service.connections == 1
+
+
+async def test_no_more_calls_are_on_a_connection_than_its_depth(service: TinyService, connect: Connect) -> None:
+    held = Held()
+    service.answer = held.keep
+    pipeline = Pipeline(connect(service, depth=3))
+    await held.gets(b"a", b"b", b"c")
+    held.answer_all()
+    await held.gets(b"d")
+    held.answer_all()
+    assert await pipeline.answered() == [(b"a", b"a"), (b"b", b"b"), (b"c", b"c"), (b"d", b"d")]
+
+
+@pytest.mark.parametrize(
+    ("last", "second", "first_failed"),
+    [
+        (http(b"b", fields=b"Connection: close\r\n"), b"b", Fate.LOST),
+        (b"HTTP/1.1 200 OK\r\n\r\nb", b"b", Fate.LOST),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nb", Fate.BROKEN, Fate.LOST),
+        (b"nonsense\r\n", Fate.LOST, Fate.LOST),
+        (b"", Fate.LOST, Fate.LOST),
+    ],
+)
+async def test_what_is_known_of_calls_behind_the_end_of_a_connection(
+    service: TinyService, connect: Connect, last: bytes, second: bytes | Fate, first_failed: Fate
+) -> None:
+    held = Held()
+    service.answer = held.keep
+    pipeline = Pipeline(connect(service, depth=4))
+    await held.gets(b"a", b"b", b"c", b"d")
+    _, writer = held.waiting[0]
+    writer.write(http(b"a") + last)
+    writer.close()
+    assert await pipeline.answered() == [(b"a", b"a"), (b"b", second), (b"c", first_failed), (b"d", Fate.LOST)]
+
+
+async def test_calls_behind_an_answer_that_ends_a_fresh_connection_are_lost(
+    service: TinyService, connect: Connect
+) -> None:
+    held = Held()
+    service.answer = held.keep
+    pipeline = Pipeline(connect(service, depth=4))
+    await held.gets(b"a", b"b", b"c", b"d")
+    _, writer = held.waiting[0]
+    writer.write(b"HTTP/1.1 200 OK\r\n\r\na")
+    writer.close()
+    assert await pipeline.answered() == [(b"a", b"a"), *((body, Fate.LOST) for body in (b"b", b"c", b"d"))]
+
+
+async def test_a_call_behind_the_head_of_a_last_answer_takes_the_next_connection(
+    service: TinyService, connect: Connect
+) -> None:
+    held = Held()
+    service.answer = held.keep
+    lane = connect(service, depth=4)
+    first = asyncio.create_task(ask(lane, post(b"a")))
+    await held.gets(b"a")
+    _, writer = held.waiting.pop()
+    head, _, body = http(b"a", fields=b"Connection: close\r\n").partition(b"\r\n\r\n")
+    writer.write(head + b"\r\n\r\n")
+    await until(lambda: not lane._with_room[0].room)
+    second = asyncio.create_task(ask(lane, post(b"b")))
+    await asyncio.sleep(0)
+    writer.write(body)
+    assert await first == Outcome(200, b"", b"a")
+    await held.gets(b"b")
+    held.answer_all()
+    assert await second == Outcome(200, b"", b"b")
+
+
+async def test_only_the_first_of_hung_calls_was_silent(
+    service: TinyService, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 0.1)
+    monkeypatch.setattr(limits, "SERVICE_WATCH_SECONDS", 0.02)
+    service.answer = hang
+    pipeline = Pipeline(connect(service, depth=4))
+    assert await pipeline.answered() == [(b"a", Fate.SILENT), *((body, Fate.LOST) for body in (b"b", b"c", b"d"))]
+
+
+@pytest.mark.parametrize("method", [b"GET", b"DELETE"])
+async def test_a_body_that_nobody_expects_is_the_last_thing_on_its_connection(
+    service: TinyService, connect: Connect, method: bytes
+) -> None:
+    """A service that does not read it would execute it as a request of its own, and at one copy alone."""
+    one = connect(service, depth=4)
+    service.answer = echo
+    calls = post(b"1"), post(b"2").replace(b"POST", method), post(b"3"), post(b"4")
+    answers = await asyncio.gather(*(ask(one, call) for call in calls))
+    assert answers == [Outcome(200, b"", request.body) for request in service.got], "in their order"
+    assert [request.fields.get("connection") for request in service.got] == [None, "close", None, None]
+    assert service.connections == 2
