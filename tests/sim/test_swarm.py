@@ -15,7 +15,7 @@ def test_swarms_differ_in_size_and_switch_every_fault_on_and_off() -> None:
     assert {swarm.replicas for swarm in swarms} == {1, 2, 3, 5}
     for fault in RATES:
         brought = sum(fault in swarm.rates for swarm in swarms)
-        assert 30 < brought < 90, fault
+        assert brought == 200 if fault is Fault.CHUNK_DAMAGED else 30 < brought < 90, fault
 
 
 def test_rates_stay_within_their_bounds() -> None:

@@ -269,7 +269,7 @@ def draw(seed: int) -> Swarm:
             "UNDECIDED_SECONDS": 15,
             "LOADING_SECONDS_MAX": 10,
         },
-        rates=drawn,
+        rates=drawn | {Fault.CHUNK_DAMAGED: 0.15},  # in every seed: snapshots are seldom sent, and have few chunks
     )
 
 
@@ -284,8 +284,7 @@ def draw_for_files(seed: int) -> Swarm:
             "LOG_KEPT_BYTES": rng.choice((2_000, 20_000, 1_000_000)),
             "COMPARE_SECONDS": 2,
         },
-        rates={fault: rate for fault, rate in drawn.rates.items() if fault not in EVERY_COPY}
-        | {Fault.CHUNK_DAMAGED: 0.15},  # in every seed, because images are seldom sent and have few chunks
+        rates={fault: rate for fault, rate in drawn.rates.items() if fault not in EVERY_COPY},
     )
 
 
