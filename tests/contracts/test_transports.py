@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import random
+import socket
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
@@ -11,6 +13,7 @@ import pytest
 from tests.free_ports import free_port
 
 from outlive import limits, registry
+from outlive.addresses import split_address
 from outlive.errors import Broken, IdentityRefused
 from outlive.ops import tls
 from outlive.transport import Channel, MeshOptions, StoreFacts, Transport
@@ -211,6 +214,19 @@ async def test_a_closed_transport_leaves_no_task_and_no_port(mesh: Mesh) -> None
     assert asyncio.all_tasks() == before
     again = await mesh.join(ONE)
     assert again.transport.connected() == frozenset()
+
+
+@pytest.mark.parametrize("turns", range(10))
+async def test_a_connection_that_comes_while_it_closes_is_ended_too(mesh: Mesh, turns: int) -> None:
+    one = await mesh.join(ONE)
+    await asyncio.sleep(0)
+    closing = asyncio.create_task(one.transport.close())
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    with socket.socket() as late:
+        late.connect_ex(split_address(mesh.peers[ONE]))
+        await closing
+    gc.collect()  # warns of what was left open
 
 
 # --- channels --------------------------------------------------------------------------------------------------------

@@ -155,9 +155,7 @@ class TcpMesh:
             task.cancel()
         await asyncio.gather(*self._dialling.values(), return_exceptions=True)
         if self._server:
-            self._server.close()
-            for _ in range(ACCEPT_TURNS):
-                await asyncio.sleep(0)
+            await _stop_listening(self._server)
         connections = list(self._gate.open)
         for connection in connections:
             connection.abort()
@@ -268,6 +266,18 @@ class _Accepted(Connection):
         """Have the mesh forget it."""
         super().connection_lost(error)
         self._mesh.ended(self, self._sender)
+
+
+async def _stop_listening(server: asyncio.Server) -> None:
+    """Return once all that it has accepted is known to us. asyncio loses what it accepts just before `close`."""
+    loop = server.get_loop()
+    if isinstance(loop, asyncio.SelectorEventLoop):
+        for listener in server.sockets:
+            loop.remove_reader(listener)
+        await asyncio.sleep(0)
+    server.close()
+    for _ in range(ACCEPT_TURNS):
+        await asyncio.sleep(0)
 
 
 def _readable(membership: Membership) -> dict[ReplicaId, Address]:
