@@ -64,7 +64,7 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
-    ensure("ip", "nft", "curl", "catatonit", "keepalived", "haproxy", "caddy", "faketime", "systemd-analyze")
+    ensure("ip", "nft", "curl", "catatonit", "keepalived", "haproxy", "caddy", "datefudge", "systemd-analyze")
     (tmp_path / "bank" / "data").mkdir(parents=True)
     monkeypatch.chdir(tmp_path / "bank")
     shutil.copy(ROOT / "apps" / "counter" / "ledger.py", ".")
@@ -134,7 +134,7 @@ def test_a_closed_port_and_a_wrong_clock_are_named(site: Site) -> None:
         with timed("a clock an hour off"):
             one.start("outlive-bank")
             two.start("outlive-bank")
-            three.start("outlive-bank", under="faketime -m --exclude-monotonic -f +1h")
+            three.start("outlive-bank", under="datefudge +1hour")  # under faketime, time.sleep fails
             one.says(r"10\.0\.0\.3 clock.*\+3[56]\d\d\.\d s from ours.*run NTP")
         one.says(r"10\.0\.0\.2.{1,7}7100.*firewall")
     eventually(lambda: "r1 does not reach r2 at 10.0.0.2:7100" in site.ask(1, "status"), 30, "status shows it")
