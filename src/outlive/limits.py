@@ -191,6 +191,9 @@ ANSWERS_REPEATED_MAX = 256
 ANSWERS_OVERLAP = 4
 """So many of the last digests that two replicas have agreed on are compared, to see that both have the same log."""
 
+HISTORY_KEPT = 8192
+"""Digests of its history that a replica remembers, one for each command: a peer that is ready is no further behind."""
+
 ANSWERS_DELAY_SECONDS = 0.005
 """While more commands wait, digests are told this often: one message for each would cost more than the command. A lone
 command's is told at once."""

@@ -149,6 +149,8 @@ class Channel(enum.IntEnum):
     """The transport's own: greetings, and how far a store has come."""
     ANSWERS = 3
     """What each copy of the service answered. By files: whether a replica has files to start from."""
+    HISTORY = 4
+    """One digest over all that a copy answered."""
 
 
 _CHANNEL_CHECKSUMS = {channel: crc32(bytes((channel,))) for channel in Channel}

@@ -99,9 +99,7 @@ def test_what_an_operator_has_to_see_to() -> None:
         "r2 can't go on: command 7 is undecided",
         "dead letters: 2, see `outlive deadletter list`",
     ]
-    settled = READY | {"confirmed": 12}
-    assert "reads may differ" in view.unequal_digests([settled, DOWN, settled | {"digest": "another"}])[0]
-    assert view.unequal_digests([settled, settled | {"digest": "another", "confirmed": 11}]) == []
+    assert "copies have parted" in view.troubles([READY | {"parted": 1}])[0]
 
 
 def test_a_message_does_nothing_to_the_terminal() -> None:

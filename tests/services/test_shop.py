@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -68,6 +69,27 @@ def test_copies_are_equal_once_an_operator_has_writes_go_on(services: Services, 
     truth = ["tea as in summer", "milk as in summer"]
     assert states(shop, "/sales") == [truth] * 3
     assert letters(shop) == []
+
+
+def test_copies_whose_ledgers_disagree_are_found_without_a_write(services: Services, lock: Path, prices: Path) -> None:
+    """Two replicas lose their answers, and sell what had failed. The third holds what the client was told."""
+    shop = services.uvicorn("shop")
+    with PersistentClient(shop.urls()) as client:
+        lock.touch()
+        assert sell(client, "milk") == 500
+    shop.settled()
+    lock.unlink()
+    shop.command("r3", "pause")
+    for name in ("r1", "r2"):
+        shop.command(name, "pause")
+        (shop.data_dir / name / "data" / "answers" / "ledger").unlink()
+    for name in ("r1", "r2"):
+        shop.kill(name, "sidecar")
+    eventually(lambda: {shop.replica(name).state for name in ("r1", "r2")} == {"ready"}, 60, "two serve again")
+    shop.command("r3", "resume")
+    ends = "most copies gave other answers"
+    eventually(lambda: len(re.findall(rf"r3 \|.*{ends}", shop.log())) > 1, 60, "r3 ends, and does so again")
+    assert not re.search(r"r3 \|.*state=ready", shop.log().partition(ends)[2])
 
 
 def refused_because_of(cluster: Cluster, request: str) -> str:

@@ -132,6 +132,7 @@ class ByFiles:
             "applied": mirror.index,
             "confirmed": mirror.index,
             "digest": None,
+            "parted": 0,
             "log_kept": False,
             "lag": max(0, self._ordering.status().last_index - mirror.index),
             "state_mode": "files",

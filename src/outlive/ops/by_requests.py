@@ -100,11 +100,11 @@ class ByRequests:
     def status(self) -> dict[str, Any]:
         """Return what /status tells of this copy."""
         copy, server = self._copy, self._front.statistics()
-        complete = copy.applier.digest_complete
         return {
             "applied": copy.applier.applied,
             "confirmed": copy.majority.agreement.confirmed,
-            "digest": copy.applier.digest.hex() if complete else None,
+            "digest": copy.applier.known_digest.hex() or None,
+            "parted": len(copy.majority.histories.parted),
             "log_kept": copy.doubts_snapshots,
             "lag": copy.recovery.lag,
             "state_mode": self._config.state,

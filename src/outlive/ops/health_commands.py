@@ -39,7 +39,7 @@ def status(
     console = view.console(color, talk=False)
     console.print(view.table(answer["replicas"]))
     rows = answer["replicas"]
-    for line in (*view.progress(rows), *view.troubles(rows), *view.unequal_digests(rows)):
+    for line in (*view.progress(rows), *view.troubles(rows)):
         console.print(line, markup=False, soft_wrap=True)
 
 

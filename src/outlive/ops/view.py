@@ -132,18 +132,12 @@ def troubles(rows: Sequence[Row]) -> list[str]:
             lines += [f"{row['name']} does not reach {peer} at {at}" for peer, at in row.get("unreached", {}).items()]
     if {row["executes"] for row in rows if "executes" in row} == {False}:
         lines.append("the service is not up at any replica: if that lasts, the leader's log says why")
+    if parted := ", ".join(row["name"] for row in rows if row.get("parted")):
+        lines.append(f"copies have parted, as seen at {parted}: reads may differ, `outlive logs` says whose")
     if kept := ", ".join(row["name"] for row in rows if row.get("log_kept")):
         lines.append(f"a restore or its drill failed at {kept}: `outlive logs` says why; no log is cut meanwhile")
     count = max((row.get("dead_letters") or 0 for row in rows), default=0)
     return [*lines, f"dead letters: {count}, see `outlive deadletter list`"] if count else lines
-
-
-def unequal_digests(rows: Sequence[Row]) -> list[str]:
-    """A line if ready copies differ at one index. That may be harmless, so it is not among the troubles."""
-    ready = [row for row in rows if row.get("digest") and row["state"] == "ready"]
-    told = {(row["applied"], row["digest"]) for row in ready if row["confirmed"] == row["applied"]}
-    line = "digests differ: unless ignored fields were changed, reads may differ from replica to replica"
-    return [line] if len(told) > len({applied for applied, _ in told}) else []
 
 
 def message(line: str, head: str, body: bytes) -> str:

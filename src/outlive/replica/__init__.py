@@ -11,7 +11,7 @@ brings a dead or lagging copy back by its `starter`, and an `inquest` finds the 
 `majority` holds this copy to what the others answer: `agreement` compares digests of `answers`, which `peers` tell and
 a `kept_ledger` remembers; `notes` reads ahead what the replicas tell each other in the log, `rulings` set aside what
 can't be executed, and `letters` keep it; `halts` refuse all writes where copies differ, and `retrials` show whether
-they are equal again.
+they are equal again; `histories` find a copy that has parted in spite of all that.
 
 `checkpoints` takes snapshots of the service through one of the `drivers`, `restore` begins with them; `transfer` gets
 them from peers, chunk by chunk as `chunk_requests` shares them out; `drill` has a `stand_in` try them, and tells by the

@@ -225,6 +225,11 @@ class Agreement:
         if first <= last:
             self._ledger.put(first, excused(self._ledger.run(first, last), lost=lost))
 
+    @property
+    def excused_until(self) -> Index:
+        """The last command to whose agreed answer nobody is held; 0 if there is none."""
+        return max((last for _, last, _ in self._excused), default=0)
+
     def failure(self, index: Index) -> bytes:
         """Return the digest of a refusal that is not to be made good; nothing if the command is to be executed."""
         if index in self.drill_skips:

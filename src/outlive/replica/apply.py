@@ -24,7 +24,7 @@ import msgspec
 from outlive.ordering import Ordering
 from outlive.protocols.canonical import delivery_bytes
 from outlive.protocols.problems import problem
-from outlive.replica.answers import UNKNOWN, to_request
+from outlive.replica.answers import UNKNOWN, to_request, without_fields
 from outlive.replica.letters import Letter, letter, refusal_for
 from outlive.replica.majority import Majority
 from outlive.replica.notes import FOR_EVER, Cause, Note, Resume, Unrepeatable, note_of
@@ -169,6 +169,12 @@ class Applier:
         self._generation += 1
         self.stretch += 1
         self.majority.restart(self.point, self.applied, self.membership, sessions)
+        self.majority.histories.restart(self.applied, self.known_digest)
+
+    @property
+    def known_digest(self) -> bytes:
+        """The digest of the history; nothing if it compares with no other."""
+        return self.digest if self.digest_complete else b""
 
     def facts(self) -> Facts:
         """Return what a snapshot has to tell of the present place, which must be the end of a batch."""
@@ -385,6 +391,7 @@ class Applier:
         self.time_ms = max(self.time_ms, command.time_ms)
         self.digest = extend_digest(self.digest, turn.index, command, answer)
         self.digest_complete &= answer != UNKNOWN
+        self.majority.histories.record(turn.index, self.known_digest)
         self.majority.record(turn.index, command, outcome, answer, more=bool(self._sent or self._todo))
         self._reach(turn.end)
         stretch = self.stretch
@@ -402,7 +409,10 @@ class Applier:
 
 
 def extend_digest(digest: bytes, index: Index, command: Command, answer: bytes) -> bytes:
-    """Chain one step of history: place, command, and the digest of its answer."""
+    """Chain one step of history: place, command, and the digest of its answer.
+
+    The fields are left out, since replicas may for a while differ in which ones they compare.
+    """
     lengths = b"%d %d %d " % (index, len(command.head), len(command.body))
-    step = b"".join((digest, lengths, command.request_id, command.head, command.body, answer))
+    step = b"".join((digest, lengths, command.request_id, command.head, command.body, without_fields(answer)))
     return blake2b(step, digest_size=_HISTORY_BYTES).digest()

@@ -22,6 +22,7 @@ from outlive.durable import replace_file
 from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement, WrongAnswer
 from outlive.replica.answers import NOISE, NOT_EXECUTED, SAID_503, UNKNOWN, AnswerDigest, differing_part, is_made_good
+from outlive.replica.histories import Histories
 from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.notes import FOR_EVER, LogAhead, Unrepeatable
 from outlive.replica.peers import PeerChannel
@@ -113,6 +114,7 @@ class Majority:
         ledger = KeptLedger(directory / "ledger", self.digest_of.kind, first_life=options.first_life)
         self.agreement = Agreement(me, channel, self.ahead, now_ms, ledger, wait=options.wait)
         self.rulings = Rulings(me, ordering, self.ahead, self.agreement, directory / "reports", new_id)
+        self.histories = Histories(me, self.ahead, self.agreement, self.rulings)
         self._open: deque[Answered] = deque()
         """This copy's answers that are not agreed yet."""
         self._wrong = directory / "wrong"

@@ -208,6 +208,7 @@ class Recovery:
         while True:
             while not await self._is_level():
                 pass
+            self._majority.histories.compare()  # or a copy that has parted would serve for a moment after each start
             self._pause = 0.0
             self._believe_snapshots()
             self._awake_at = self._loop.time()

@@ -118,6 +118,8 @@ class Copy:
             options.me, ordering, peers, options.answers, world.now_ms, new_id, options.majority
         )
         mesh.subscribe(Channel.ANSWERS, majority.agreement.on_message)
+        self._history_channel = MeshChannel(mesh, Channel.HISTORY)
+        mesh.subscribe(Channel.HISTORY, majority.histories.on_message)
         self.applier = applier = Applier(ordering, self.lane, majority, options.pipeline, ordering.membership.origin)
         ordering.on_delivered = majority.ahead.look
         reads = Reads(ordering, applier, self.pool, self.passes, exclusive=options.state == "contract")
@@ -184,7 +186,8 @@ class Copy:
     def duties(self) -> list[Coroutine[Any, Any, None]]:
         """Return what goes on until the end."""
         more = [part.run() for part in (self.transfer, self.drill) if part is not None]
-        return [self.recovery.run(), self.heartbeat.run(), self.trimmer.run(), *more]
+        comparing = self.majority.histories.run(self._history_channel)
+        return [self.recovery.run(), self.heartbeat.run(), self.trimmer.run(), comparing, *more]
 
     def _drop_snapshots(self, store: SnapshotStore, first: Index, last: Index) -> None:
         """Use no snapshot again whose state is not the same everywhere."""

@@ -1,0 +1,127 @@
+"""Histories: a second check that copies are equal, which does not trust the ledgers.
+
+Each copy is held to its own ledger. A ledger that lost answers, or holds others than its peers', lets a copy part
+unnoticed: what is agreed is not told again. So replicas also tell each other the digest that chains all commands and
+answers of their copy (`apply.extend_digest`), which snapshots carry along. One comparison covers everything before it.
+
+    a peer has another digest at the same index     it is named in the log and in the status
+    a majority has that digest                      this replica ends, and keeps its data for the operator
+
+Nothing is compared where copies are known to differ: `rulings` deal with that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import NamedTuple
+
+import msgspec
+import structlog
+
+from outlive import limits
+from outlive.errors import Misbehaviour, StorageBroken
+from outlive.replica.agreement import Agreement
+from outlive.replica.notes import LogAhead
+from outlive.replica.peers import PeerChannel
+from outlive.replica.rulings import Rulings
+from outlive.types import Index, ReplicaId
+from outlive.wire import MessageCodec
+
+log = structlog.get_logger(room="replica")
+
+HINT = "compare the copies by hand before you replace this replica: it may hold what the others have lost"
+
+
+class Link(NamedTuple):
+    """The digest of a history up to an index."""
+
+    at: Index
+    digest: bytes
+
+
+class History(msgspec.Struct, frozen=True, array_like=True):
+    """What a replica tells of its copy."""
+
+    latest: Link
+    shared: Link | None
+    """The last that it has seen at a majority."""
+
+
+CODEC = MessageCodec(History)
+
+
+class Histories:
+    """Compares the history of the copy of replica `me` with those of its peers."""
+
+    def __init__(self, me: ReplicaId, ahead: LogAhead, agreement: Agreement, rulings: Rulings) -> None:
+        self.parted: set[ReplicaId] = set()
+        """Peers whose history was another one when it was last compared."""
+        self._me = me
+        self._ahead = ahead
+        self._agreement = agreement
+        self._rulings = rulings
+        self._told: dict[ReplicaId, History] = {}
+        self._equal_until: dict[ReplicaId, Index] = {}
+        self._digests: deque[bytes] = deque(maxlen=limits.HISTORY_KEPT)
+        self._last: Index = 0
+        """The index of the last of these digests."""
+
+    def restart(self, index: Index, digest: bytes) -> None:
+        """Forget the history so far: the copy stands at `index` with this digest."""
+        self._digests.clear()
+        self._equal_until.clear()
+        self.record(index, digest)
+
+    def record(self, index: Index, digest: bytes) -> None:
+        """Take the digest at the next index; an empty one if some answer before it is not known."""
+        self._digests.append(digest)
+        self._last = index
+
+    def on_message(self, sender: ReplicaId, payload: bytes) -> None:
+        """Take what a peer tells."""
+        try:
+            self._told[sender] = CODEC.decode(payload)
+        except Misbehaviour as error:
+            log.warning("message refused", sender=sender, why=str(error))
+
+    async def run(self, channel: PeerChannel) -> None:
+        """Compare and tell for ever; ends by being cancelled, or as `compare` does."""
+        while True:
+            await asyncio.sleep(limits.ANSWERS_BEAT_SECONDS)
+            self.compare()
+            if latest := self._link(self._agreement.confirmed):
+                channel.send(channel.peers(), CODEC.encode(History(latest, self._shared(latest))))
+
+    def compare(self) -> None:
+        """Compare what the voters told last. Raises StorageBroken if most copies have another history."""
+        voters = self._ahead.electorate.voters
+        self.parted &= {*voters}
+        for peer in voters:
+            if peer in self._told:
+                self._compare_with(peer, self._told[peer])
+
+    def _compare_with(self, peer: ReplicaId, told: History) -> None:
+        if told.shared and self._link(told.shared.at) not in (None, told.shared):
+            raise StorageBroken(f"most copies gave other answers than this one, up to command {told.shared.at}", HINT)
+        ours = self._link(told.latest.at)
+        if ours == told.latest:
+            self._equal_until[peer] = told.latest.at
+            self.parted.discard(peer)
+        elif ours is not None and peer not in self.parted:
+            log.error("a copy gave other answers than this one", peer=peer, until=ours.at)
+            self._equal_until.pop(peer, None)
+            self.parted.add(peer)
+
+    def _shared(self, latest: Link) -> Link | None:
+        """Return the last link that a majority has."""
+        electorate, equal_until = self._ahead.electorate, self._equal_until | {self._me: latest.at}
+        ends = sorted((equal_until[voter] for voter in electorate.voters if voter in equal_until), reverse=True)
+        return self._link(ends[electorate.majority - 1]) if len(ends) >= electorate.majority else None
+
+    def _link(self, index: Index) -> Link | None:
+        """Return this copy's link at `index`; None if that is not known, or need not be the same everywhere."""
+        back = self._last - index
+        settled = self._agreement.excused_until < index <= self._agreement.confirmed and self._rulings.halting is None
+        digest = self._digests[-1 - back] if settled and 0 <= back < len(self._digests) else b""
+        return Link(index, digest) if digest else None
