@@ -92,7 +92,10 @@ def test_letters_have_causes() -> None:
 
 def test_what_an_operator_has_to_see_to() -> None:
     assert view.troubles([READY, DOWN]) == []
-    assert "its drill failed" in view.troubles([READY | {"log_kept": True}])[0]
+    kept = READY | {"log_kept_why": "413"}
+    assert view.troubles([kept, kept | {"name": "r2"}]) == [
+        "a restore or its drill failed at r1, r2, and no log is cut meanwhile: 413"
+    ]
     halted = READY | {"writes_refused": "The copies differ: body", "dead_letters": 2, "undecided": 0}
     assert view.troubles([halted, halted | {"name": "r2", "undecided": 7}, DOWN]) == [
         "writes are refused: The copies differ: body",

@@ -19,6 +19,7 @@ from outlive.errors import Misbehaviour
 from outlive.replica.apply import Applied, Mark
 from outlive.replica.checkpoints import Schedule
 from outlive.replica.drivers import Sink
+from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.sessions import SessionTable
 from outlive.storage.snapshots import Snapshot
 from outlive.types import Batch, Membership, ReplicaId, founding
@@ -98,6 +99,15 @@ async def test_a_snapshot_holds_what_was_applied_up_to_its_index(copy: Copy) -> 
     assert (facts.base.slot, facts.base.index, facts.membership) == (30, 30, copy.ordering.membership)
     assert facts.log_bytes == sum(len(batch.payload) for batch in copy.ordering.log[:30])
     await copy.ready(35)
+
+
+async def test_the_ledger_on_disk_is_agreed_as_far_as_a_snapshot(copy: Copy) -> None:
+    """Or a start from that snapshot would drop all answers before it."""
+    copy.run()
+    copy.deliver(*range(1, 11))
+    await copy.has_snapshot(10)
+    ledger = copy.majority.agreement._ledger
+    assert KeptLedger(ledger._path, ledger.kind, first_life=False).agreed_at_start == 10
 
 
 async def test_a_checkpoint_waits_for_the_end_of_its_batch(copy: Copy) -> None:

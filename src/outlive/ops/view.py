@@ -134,8 +134,9 @@ def troubles(rows: Sequence[Row]) -> list[str]:
         lines.append("the service is not up at any replica: if that lasts, the leader's log says why")
     if parted := ", ".join(row["name"] for row in rows if row.get("parted")):
         lines.append(f"copies have parted, as seen at {parted}: reads may differ, `outlive logs` says whose")
-    if kept := ", ".join(row["name"] for row in rows if row.get("log_kept")):
-        lines.append(f"a restore or its drill failed at {kept}: `outlive logs` says why; no log is cut meanwhile")
+    for why in dict.fromkeys(filter(None, (row.get("log_kept_why") for row in rows))):
+        kept = ", ".join(row["name"] for row in rows if row.get("log_kept_why") == why)
+        lines.append(f"a restore or its drill failed at {kept}, and no log is cut meanwhile: {why}")
     count = max((row.get("dead_letters") or 0 for row in rows), default=0)
     return [*lines, f"dead letters: {count}, see `outlive deadletter list`"] if count else lines
 

@@ -47,6 +47,7 @@ from outlive.replica.reads import Reads
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import Restorer
 from outlive.replica.service import Service
+from outlive.replica.stand_in import not_taken_back
 from outlive.replica.starter import StateMode
 from outlive.replica.transfer import Transfer
 from outlive.replica.trimming import Trimmer
@@ -177,11 +178,13 @@ class Copy:
         return Trimmer(ordering, store, lambda: applier.point, transfer.live)
 
     @property
-    def doubts_snapshots(self) -> bool:
-        """Whether the last restore failed, or the last drill; or a sample read ever has."""
+    def snapshot_doubt(self) -> str:
+        """Why the last restore failed, or the last drill, or a sample read ever has; nothing if none has."""
         if self.transfer and self.transfer.misread and self.transfer.misread.found:
-            return True
-        return bool((self._restorer and self._restorer.failure) or (self.drill and self.drill.ended_badly))
+            return not_taken_back(self.transfer.misread.found.read).why
+        if self._restorer and self._restorer.failure:
+            return self._restorer.failure
+        return self.drill.statistics().why if self.drill and self.drill.ended_badly else ""
 
     def duties(self) -> list[Coroutine[Any, Any, None]]:
         """Return what goes on until the end."""

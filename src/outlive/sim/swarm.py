@@ -269,7 +269,7 @@ def draw(seed: int) -> Swarm:
             "UNDECIDED_SECONDS": 15,
             "LOADING_SECONDS_MAX": 10,
         },
-        rates=drawn | {Fault.CHUNK_DAMAGED: 0.15},  # in every seed: snapshots are seldom sent, and have few chunks
+        rates={Fault.CHUNK_DAMAGED: 0.15} | drawn,  # in every seed: snapshots are seldom sent, and have few chunks
     )
 
 
