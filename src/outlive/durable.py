@@ -29,18 +29,6 @@ def replace_file(path: Path, data: bytes, mode: int | None = None) -> None:
     fsync_path(path.parent)
 
 
-def rewrite_file(path: Path, data: bytes, mode: int) -> None:
-    """Put `data` in place of the file without a wait for the disk: after a power cut it may be empty, or the old one.
-
-    `mode` is its permissions. Raises OSError, and then the old file is untouched.
-    """
-    draft = path.with_name(path.name + ".new")
-    draft.unlink(missing_ok=True)
-    with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-        file.write(data)
-    draft.replace(path)
-
-
 def remove_tree(path: Path) -> None:
     """Remove a directory, if there is one, with all in it, also where its owner may not write. Raises OSError."""
     if not path.exists():

@@ -367,7 +367,7 @@ def test_a_failure_of_this_copy_alone_has_no_refusal_of_the_majority_left_out(cr
     for copy in (one, two, three_):
         copy.give(refused)
     crowd.pass_time()
-    assert (one.agreement.agreed, one.agreement.failure(1)) == (1, b"")
+    assert (one.agreement.agreed, one.agreement.left_out(1)) == (1, b"")
 
 
 def test_a_failure_does_not_count_before_the_disk_has_it(crowd: Crowd, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -377,7 +377,7 @@ def test_a_failure_does_not_count_before_the_disk_has_it(crowd: Crowd, monkeypat
     copies = three(crowd, 1)
     crowd.pass_time()
     with monkeypatch.context() as full:
-        for name in ("_append", "replace_file", "rewrite_file"):
+        for name in ("_append", "replace_file"):
             full.setattr(kept_ledger, name, refuse)
         for copy in copies:
             copy.give(SAID_503)

@@ -134,15 +134,17 @@ def test_after_a_clean_end_the_machine_may_be_restarted(file: Path, monkeypatch:
     assert opened(file).forgotten_until is None
 
 
-def test_what_an_earlier_life_left_is_not_replaced_before_the_disk_has_more(
-    file: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(kept_ledger, "rewrite_file", lambda path, data, mode: path.write_bytes(b""))  # power cut
-    first = opened(file, first_life=True)
-    first.put(1, digests(1))
-    first.settle(1)
-    opened(file).keep(1)
-    assert held(opened(file)) == (1, digests(1))
+def test_the_file_is_never_replaced_by_one_that_the_disk_lacks(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A power cut would take all answers then, not just the last ones."""
+    synced: list[int] = []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor).st_ino))
+    ledger = opened(file, first_life=True)
+    ledger.put(1, digests(1))
+    for until in (0, 1):
+        synced.clear()
+        ledger.bound_forgotten(until)
+        ledger.keep(1)
+        assert file.stat().st_ino in synced
 
 
 def test_digests_that_left_out_other_fields_say_nothing_of_the_fields(file: Path) -> None:
@@ -161,8 +163,7 @@ def test_a_file_that_tells_too_little_still_tells_what_it_had(file: Path, monkey
     ledger.keep(0)
     with monkeypatch.context() as full, capture_logs() as logs:
         full.setattr(os, "write", refuse)
-        for name in ("replace_file", "rewrite_file"):
-            full.setattr(kept_ledger, name, refuse)
+        full.setattr(kept_ledger, "replace_file", refuse)
         for number in (2, 3):
             ledger.put(number, digests(number))
             ledger.keep(0)

@@ -104,7 +104,7 @@ async def test_what_failed_at_most_copies_for_a_moment_is_not_made_good(tmp_path
         three.answer(THREE, index, status=status)
     (trouble,) = three.troubles[THREE]
     assert (trouble.at, trouble.why) == (2, "status 200, not 500")
-    left_out = [index for index in range(1, 7) if three.views[THREE].agreement.failure(index)]
+    left_out = [index for index in range(1, 7) if three.views[THREE].agreement.left_out(index)]
     assert left_out == [2, 5]
 
 
@@ -115,7 +115,7 @@ async def test_a_refusal_that_this_copy_alone_can_not_repeat_is_no_failure_of_th
         three.answer(me, 1, status=404)
     three.answer(THREE, 1)
     await until(lambda: three.troubles[THREE])
-    assert not three.views[THREE].agreement.failure(1)
+    assert not three.views[THREE].agreement.left_out(1)
 
 
 async def test_what_most_copies_can_not_repeat_they_are_not_held_to(tmp_path: Path) -> None:
@@ -218,7 +218,7 @@ async def test_a_command_is_not_left_out_because_it_failed_in_another_way_here(t
     for me, status in ((ONE, 500), (TWO, 500), (THREE, 507)):
         three.answer(me, 1, status=status)
     await until(lambda: three.troubles[THREE])
-    assert not three.views[THREE].agreement.failure(1)
+    assert not three.views[THREE].agreement.left_out(1)
 
 
 async def test_the_answer_of_a_contract_service_survives_a_kill_right_after_it(tmp_path: Path) -> None:

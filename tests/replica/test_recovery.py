@@ -518,6 +518,33 @@ async def test_a_service_that_is_busy_with_a_read_is_not_started_anew(
     beating.cancel()
 
 
+async def replay_wrongly(copy: Copy, wrong: Callable[[int], bytes]) -> None:
+    """Have three commands agreed. From then on the answer to one is wrong, which goes by the number of restarts."""
+
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(http(b"other" if request.body == wrong(copy.process.restarts) else request.body))
+
+    copy.deliver(1, 2, 3)
+    copy.run()
+    await copy.ready(3)
+    await until(lambda: copy.majority.agreement.confirmed == 3)
+    copy.tiny.answer = respond
+    await copy.process.kill()
+
+
+async def test_a_copy_that_differs_somewhere_else_each_time_gives_up(copy: Copy) -> None:
+    await replay_wrongly(copy, lambda restarts: (b"2", b"3")[restarts % 2])
+    await until(lambda: copy.majority.rulings.halting)
+
+
+async def test_a_difference_is_forgotten_once_the_copy_is_ready_again(copy: Copy) -> None:
+    await replay_wrongly(copy, lambda restarts: b"2" * (restarts % 2))
+    await until(lambda: copy.process.restarts == 2 and copy.recovery.ready)
+    await copy.process.kill()
+    await until(lambda: copy.process.restarts == 4 and copy.recovery.ready)
+    assert copy.majority.rulings.halting is None
+
+
 async def test_a_copy_that_fails_for_a_while_where_others_refused_stops_no_writes(copy: Copy) -> None:
     """Its disk is full, or it is still loading."""
 

@@ -39,7 +39,7 @@ def causes(three: Three, index: int = 1) -> list[str | None]:
 async def test_a_command_that_ends_every_service_is_tried_once_more_and_set_aside_by_all(three: Three) -> None:
     for view in three.views.values():
         view.rulings.failed(1, "ended")
-    assert [view.rulings.may_execute(1) for view in three.views.values()] == [True, False, False], "the leader tries it"
+    assert [view.rulings.admit(1) for view in three.views.values()] == [True, False, False], "the leader tries it"
     three.views[ONE].rulings.failed(1, "ended")
     await until(lambda: causes(three) == ["ended"] * 3)
     assert causes(three, 2) == [None] * 3
@@ -48,9 +48,9 @@ async def test_a_command_that_ends_every_service_is_tried_once_more_and_set_asid
 async def test_a_command_that_was_there_when_somebody_killed_the_services_is_executed(three: Three) -> None:
     for view in three.views.values():
         view.rulings.failed(1, "ended")
-    assert three.views[ONE].rulings.may_execute(1)
+    assert three.views[ONE].rulings.admit(1)
     three.answer(ONE, 1)
-    await until(lambda: three.views[TWO].rulings.may_execute(1) and three.views[THREE].rulings.may_execute(1))
+    await until(lambda: three.views[TWO].rulings.admit(1) and three.views[THREE].rulings.admit(1))
     three.answer(TWO, 1)
     await until(lambda: three.views[THREE].agreement.agreed == 1)
     assert causes(three) == [None] * 3
@@ -62,7 +62,7 @@ async def test_a_command_that_waited_for_reads_is_tried_alone_before_it_is_blame
     for _ in range(10):
         await asyncio.sleep(0.005)
         assert causes(three) == [None] * 3
-    assert three.views[ONE].rulings.may_execute(1)
+    assert three.views[ONE].rulings.admit(1)
     three.views[ONE].rulings.failed(1, "silent")
     await until(lambda: causes(three) == ["silent"] * 3)
 
@@ -97,9 +97,9 @@ async def test_one_copys_report_sets_nothing_aside(three: Three) -> None:
     three.views[THREE].rulings.failed(1, "silent")
     await until(lambda: len(three.log) == 4)
     three.answer(ONE, 1)
-    assert not three.views[THREE].rulings.may_execute(1)
+    assert not three.views[THREE].rulings.admit(1)
     three.answer(TWO, 1)
-    await until(lambda: three.views[THREE].rulings.may_execute(1))
+    await until(lambda: three.views[THREE].rulings.admit(1))
     assert causes(three) == [None] * 3
 
 
@@ -108,9 +108,9 @@ async def test_a_command_that_is_only_slow_here_gets_more_time(three: Three) -> 
     rulings = three.views[THREE].rulings
     await until(lambda: three.views[THREE].agreement.answered_by_peer(1))
     rulings.failed(1, "silent")
-    assert rulings.may_execute(1)
+    assert rulings.admit(1)
     rulings.failed(1, "silent")
-    assert not rulings.may_execute(1), "it has had its time"
+    assert not rulings.admit(1), "it has had its time"
 
 
 async def test_what_fails_at_two_copies_is_tried_no_more(three: Three) -> None:
@@ -128,7 +128,7 @@ async def test_nobody_reports_what_a_majority_has_answered(three: Three) -> None
     three.answer(TWO, 1)
     await until(lambda: three.views[TWO].agreement.agreed == 1)
     rulings.report(1, "ended")
-    await until(lambda: rulings.may_execute(1))
+    await until(lambda: rulings.admit(1))
     assert len(three.log) == 3
 
 
@@ -218,11 +218,13 @@ async def test_when_the_only_one_who_could_decide_is_away_an_operator_may(three:
     await until(lambda: three.views[TWO].rulings.undecided == 0)
 
 
+@pytest.mark.parametrize("away", ["sidecar", "service"])
 async def test_when_two_differ_and_the_third_is_away_the_command_is_shown_to_the_operator(
-    three: Three, monkeypatch: pytest.MonkeyPatch
+    three: Three, monkeypatch: pytest.MonkeyPatch, away: str
 ) -> None:
-    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 0.05)
-    three.views[THREE].close()
+    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 0.5)
+    if away == "sidecar":
+        three.views[THREE].close()
     three.answer(ONE, 1, b"one")
     three.answer(TWO, 1, b"two")
     await until(lambda: three.views[ONE].rulings.undecided == three.views[TWO].rulings.undecided == 1)
@@ -238,7 +240,7 @@ async def test_a_report_is_stood_by_after_a_restart(three: Three) -> None:
     three.views[TWO].rulings.failed(1, "silent")
     await until(lambda: len(three.log) == 4)
     again = three.start(TWO, first_life=False)
-    assert not again.rulings.may_execute(1)
+    assert not again.rulings.admit(1)
     three.views[ONE].rulings.failed(1, "silent")
     await until(lambda: causes(three) == ["silent"] * 3)
 
@@ -252,7 +254,7 @@ async def test_who_may_have_answered_in_an_earlier_life_reports_nothing_and_an_o
         view = three.start(me, first_life=False)
         view.agreement.bound_forgotten(3)
         view.rulings.failed(1, "silent")
-        assert not view.rulings.may_execute(1)
+        assert not view.rulings.admit(1)
     await until(lambda: [three.views[me].rulings.undecided for me in (ONE, TWO)] == [1, 1])
     assert len(three.log) == 3
     three.views[ONE].rulings.tell(SetAside(1))

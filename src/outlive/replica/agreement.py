@@ -43,8 +43,8 @@ from outlive.replica.answers import (
     UNKNOWN,
     Ledger,
     alike,
+    did_not_succeed,
     excused,
-    has_failed,
     is_made_good,
     of_other_requests,
     status_of,
@@ -145,9 +145,11 @@ class Agreement:
         self._peers: dict[ReplicaId, Peer] = {}
         self._told: Index = 0
         """The last digest that all peers were told."""
+        self._disputed: Index = 0
+        """The last command to which copies told different answers, before any had a majority."""
         self._flushing: asyncio.Handle | None = None
         self._closed = False
-        self._began_at = self._asked_at = self._synced_at = self._loop.time()
+        self._began_at = self._asked_at = self._synced_at = self._disputed_at = self._loop.time()
         self._beat()
 
     # --- this copy ---------------------------------------------------------------------------------------------------
@@ -210,7 +212,7 @@ class Agreement:
         """Say whether an earlier life of this copy may have answered a command, without anybody knowing what."""
         return index > self._ledger.last and not self.remembers(index)
 
-    def was_refused(self, index: Index) -> bool:
+    def said_503(self, index: Index) -> bool:
         """Say whether it is known that the answer to a command was 503."""
         return self._ledger.get(index) == SAID_503
 
@@ -230,8 +232,8 @@ class Agreement:
         """The last command to whose agreed answer nobody is held; 0 if there is none."""
         return max((last for _, last, _ in self._excused), default=0)
 
-    def failure(self, index: Index) -> bytes:
-        """Return the digest of a refusal that is not to be made good; nothing if the command is to be executed."""
+    def left_out(self, index: Index) -> bytes:
+        """Return the agreed digest of a command that a replay has to leave out; nothing if it is to be executed."""
         if index in self.drill_skips:
             return SAID_503
         answer = self._ledger.get(index)
@@ -435,12 +437,17 @@ class Agreement:
         return self._peers[voter].digests(first, last) if voter in self._peers else b""
 
     def _is_split(self, index: Index, told: dict[ReplicaId, bytes], majority: int) -> bool:
-        """Say whether no answer can reach a majority any more, unless by one who is away."""
+        """Say whether no answer can reach a majority any more, unless by one who is away, or whose service is."""
         counts = Counter(digests[:DIGEST_BYTES] for digests in told.values() if digests)
         joining = counts.pop(UNKNOWN, 0)
-        silent = [voter for voter, digests in told.items() if not digests and self._is_here(voter)]
+        if len(counts) < 2:
+            return False
+        if self._disputed != index:
+            self._disputed, self._disputed_at = index, self._loop.time()
+        waits = self._loop.time() - self._disputed_at < limits.SNAPSHOT_HEARD_SECONDS
+        silent = [voter for voter, digests in told.items() if waits and not digests and self._is_here(voter)]
         due = sum(not self.never_answers(voter, index) for voter in silent)
-        return len(counts) > 1 and max(counts.values()) + joining + due < majority
+        return max(counts.values()) + joining + due < majority
 
     def _adopt(self, digests: bytes) -> None:
         """Take the digests that follow as agreed, and hold all copies to them."""
@@ -491,8 +498,8 @@ class Agreement:
     def _leaves_out(self, difference: WrongAnswer) -> bool:
         """Say whether a command that was executed here will be left out, since it had failed at most copies."""
         index, ours, agreed = difference
-        dealt_with = has_failed(agreed) and any(first <= index <= last for first, last, _ in self._excused)
-        if is_made_good(agreed, ours) and has_failed(ours) and index not in self._refused:
+        dealt_with = did_not_succeed(agreed) and any(first <= index <= last for first, last, _ in self._excused)
+        if is_made_good(agreed, ours) and did_not_succeed(ours) and index not in self._refused:
             self._refused.add(index)
         elif is_made_good(agreed, ours) or (dealt_with and not alike(agreed, ours)):
             self._failed[index] = status_of(agreed)

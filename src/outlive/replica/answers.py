@@ -139,7 +139,7 @@ def status_of(digest: bytes) -> bytes:
     return digest[:_STATUS_BYTES]
 
 
-def has_failed(digest: bytes) -> bool:
+def did_not_succeed(digest: bytes) -> bool:
     """Say whether the service refused or failed; 502 may stand for an answer that was cut off after all was done."""
     status = int.from_bytes(digest[:_STATUS_BYTES], "big")
     return status >= 400 and status != 502
@@ -158,7 +158,7 @@ def is_made_good(failure: bytes, answer: bytes) -> bool:
     A refusal (4xx) tells of the state instead. And another failure may be this copy's own: left out for that, a
     command would lack here what it changed at the others before it failed.
     """
-    return has_failed(failure) and answer[:_STATUS_BYTES] < _SERVER_ERROR <= failure[:_STATUS_BYTES]
+    return did_not_succeed(failure) and answer[:_STATUS_BYTES] < _SERVER_ERROR <= failure[:_STATUS_BYTES]
 
 
 def excused(digests: bytes, *, lost: bool) -> bytes:
@@ -173,7 +173,7 @@ def excused(digests: bytes, *, lost: bool) -> bytes:
 
 def _excused(digest: bytes, *, lost: bool) -> bytes:
     status = digest[:_STATUS_BYTES]
-    if has_failed(digest) or digest == NOT_EXECUTED or not (lost or status == _BAD_GATEWAY):
+    if did_not_succeed(digest) or digest == NOT_EXECUTED or not (lost or status == _BAD_GATEWAY):
         return status + _ONLY_STATUS
     return UNKNOWN
 

@@ -236,7 +236,7 @@ class Applier:
             verdict = self._judge(turn)
             if self.holds or (self._sent and not self._may_follow(turn, verdict)):
                 return
-            if verdict.outcome is None and turn.command and not self.majority.rulings.may_execute(turn.index):
+            if verdict.outcome is None and turn.command and not self.majority.rulings.admit(turn.index):
                 return
             self._take(self._todo.popleft(), verdict)
 
@@ -306,7 +306,7 @@ class Applier:
             return verdict
         ruling = self.majority.rulings.of(index)
         if ruling is None:
-            failure = self.majority.agreement.failure(index)
+            failure = self.majority.agreement.left_out(index)
             return Verdict(FAILED_BEFORE, final=True, digest=failure) if failure else EXECUTE
         dead_letter = self.sessions.letters.get(ruling.at) or letter(index, command, ruling.cause, ruling.differing)
         return Verdict(refusal_for(dead_letter), final=True, letter=dead_letter)

@@ -5,7 +5,7 @@ A call that changes state becomes a `Command` and waits, by request id, until th
 whichever replica proposed it and however often. It is proposed again under the same id when the order has moved on
 without it, and when another leadership begins: the session table makes that harmless. What a client hears when its
 deadline comes (P6): 503 `not_proposed` if the command never left this replica, else 504 `outcome_unknown` with the
-request id.
+request id. It hears so sooner where another replica can do better: see `_sweep`.
 """
 
 from __future__ import annotations

@@ -80,7 +80,7 @@ class Inquest:
             self._answered.append(self._applier.applied)
 
     def service_ended(self) -> None:
-        """Learn that the service has ended by itself. The applier must not have stopped yet."""
+        """Learn that the service has ended by itself. What the applier still has at the service counts as seen."""
         last = self._applier.last_sent
         since = self._good if self.open else self._answered[0]
         good, bad = max(self._good, since), min(self._bad, last)

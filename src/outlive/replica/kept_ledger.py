@@ -22,7 +22,7 @@ from zlib import crc32
 
 import structlog
 
-from outlive.durable import fsync_path, replace_file, rewrite_file
+from outlive.durable import fsync_path, replace_file
 from outlive.errors import StorageBroken
 from outlive.replica.answers import DIGEST_BYTES, Ledger, any_server_error, without_fields
 from outlive.storage.identity import boot_id
@@ -59,8 +59,6 @@ class KeptLedger(Ledger):
         """The file tells something else from here on; None if it tells all."""
         self._anew = True
         """The file has to be written anew."""
-        self._begun = False
-        """This life has written to the file. Until then it is an earlier one's, and may be all that anybody knows."""
         self._failing = False
         self._synced = True
         """The disk has all that was written."""
@@ -97,8 +95,7 @@ class KeptLedger(Ledger):
             return
         try:
             if self._anew:
-                write = rewrite_file if self._begun and not self.urgent else replace_file
-                write(self._path, self._head(self._boot) + self._change(agreed, self.first), 0o600)
+                replace_file(self._path, self._head(self._boot) + self._change(agreed, self.first), 0o600)
             else:
                 _append(self._path, self._change(agreed, self._changed or self.first))
                 if self.urgent:
@@ -109,12 +106,10 @@ class KeptLedger(Ledger):
             with contextlib.suppress(FileNotFoundError):
                 self._path.replace(self._outdated)
             self._anew = self._failing = True
-            self._begun = False
         else:
-            if not self._begun:
+            if self._anew:
                 self._outdated.unlink(missing_ok=True)
             self._anew = self._failing = self._synced = self.urgent = False
-            self._begun = True
             self._changed = None
 
     def secure(self, agreed: Index) -> None:

@@ -135,7 +135,7 @@ class Majority:
         self.agreement.never_answers = self.rulings.never_answers
         self.rulings.on_ruled = lambda index: self._begin_again(index, SET_ASIDE)
         self.rulings.on_retrial = self._on_retrial
-        self.rulings.on_unrepeatable = lambda first, last, lost: self.agreement.excuse(first, last, lost=lost)
+        self.rulings.on_excused = lambda first, last, lost: self.agreement.excuse(first, last, lost=lost)
 
     def restart(self, point: Slot, index: Index, membership: Membership, sessions: SessionTable) -> None:
         """The service holds what was ordered up to `point`, and goes on from there."""
@@ -171,7 +171,7 @@ class Majority:
         Copies that all load would agree on it. Clients would be told of failures that no copy can give again. After a
         power cut at all replicas, even writes would be refused that clients know of.
         """
-        if self.believes_503 or self.agreement.was_refused(index):
+        if self.believes_503 or self.agreement.said_503(index):
             return False
         is_young = self._loop.time() - self._stood_at < limits.WARM_UP_SECONDS
         return (is_young and not self._serves) or self.agreement.may_have_forgotten(index)

@@ -221,7 +221,7 @@ class Reads:
         """Send a read that is due, else keep it until something more is applied."""
         applier = self._applier
         if read.mode is ReadMode.PASS:
-            due = not applier.majority.rulings.trying
+            due = not applier.majority.rulings.in_question
         else:
             due = applier.running and read.point <= applier.point and read.at_least <= applier.applied
         # A write that waits for readers to finish must not be starved by more of them.

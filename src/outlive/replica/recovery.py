@@ -36,6 +36,8 @@ from outlive.types import Index, Slot
 log = structlog.get_logger(room="replica")
 
 State = Literal["starting", "replaying", "ready", "lagging", "down"]
+DIFFERENCES_MAX = 3
+"""A copy that differs so often in a row, at whichever commands, can't be kept the same. At one command, twice is."""
 
 
 class Recovery:
@@ -77,7 +79,9 @@ class Recovery:
         """When the event loop was last seen to turn; a gap means that the process was paused or starved."""
         self._differs: asyncio.Queue[Trouble] = asyncio.Queue(maxsize=1)
         self._differed = Trouble(0, "")
-        """The last time that this copy was found to differ from the majority."""
+        """The last time that this copy was found to differ from the majority, since it was ready."""
+        self._differences = 0
+        """How often it was."""
         self._inquest = Inquest(applier, pool)
         self._pause = 0.0
         """Seconds between the start of the service and its first command: it failed where others did not."""
@@ -209,7 +213,7 @@ class Recovery:
             while not await self._is_level():
                 pass
             self._majority.histories.compare()  # or a copy that has parted would serve for a moment after each start
-            self._pause = 0.0
+            self._pause, self._differed, self._differences = 0.0, Trouble(0, ""), 0
             self._believe_snapshots()
             self._awake_at = self._loop.time()
             self._enter("ready")
@@ -335,19 +339,21 @@ class Recovery:
     def _judge_difference(self, trouble: Trouble) -> str:
         """Return why this copy is rebuilt; one that differs again after that can't be kept the same."""
         index, why = trouble.at, trouble.why
-        again, before = trouble.differs and index == self._differed.at, self._differed
+        before, loads = self._differed, trouble.local and self._pause < limits.LOADING_SECONDS_MAX
         self._differed = trouble if trouble.differs else before
+        self._differences += trouble.differs and not loads
+        often = self._differences >= DIFFERENCES_MAX and self._majority.rulings.halting is None
         if not self._pause:
             self._failing_since = self._loop.time()
-        if trouble.local and self._pause < limits.LOADING_SECONDS_MAX:
+        if loads:
             failing = self._loop.time() - self._failing_since  # so that each start gets more than twice the time
             self._pause = min(max(failing, limits.BACKOFF_SECONDS_MIN), limits.LOADING_SECONDS_MAX)
             why += ": if the service was only starting, give --ready PATH"
-        elif again:
+        elif trouble.differs and (index == before.at or often):
             why = _moving_part(before, trouble) or why
             log.error("this copy can't be kept the same", index=index, differing=why)
             self._majority.disown(index, trouble.request, why, body=trouble.body, undone=trouble.undone)
-            self._pause = limits.BACKOFF_SECONDS_MAX
+            self._pause, self._differences = limits.BACKOFF_SECONDS_MAX, 0
         elif trouble.local:
             self._majority.believes_503 = True  # it does not load for ever
         return f"command {index}: {why}"
@@ -360,5 +366,5 @@ class Recovery:
 
 def _moving_part(one: Trouble, other: Trouble) -> str:
     """Name the parts of an answer that are different each time; nothing if there is none, or it is the status."""
-    moving = [name for name in other.parts if other.parts[name] != one.parts.get(name)]
+    moving = [name for name in other.parts if one.at == other.at and other.parts[name] != one.parts.get(name)]
     return "" if "status" in moving else ", ".join(moving)

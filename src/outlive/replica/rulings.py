@@ -71,7 +71,7 @@ class _Since(NamedTuple):
 class Rulings:
     """What the log says about commands that can't be executed, and this replica's part in it.
 
-    `file` keeps its reports. `on_ruled` is told of each command that is set aside, `on_unrepeatable` between which ones
+    `file` keeps its reports. `on_ruled` is told of each command that is set aside, `on_excused` between which ones
     nobody is held to the agreed answers any more, and whether what they did may be lost, `on_snapshots_invalid`
     between which ones each copy's snapshots are its own, `on_retrial` from and up to where all copies execute the log
     anew, and `on_news` that a command which is held may be decided by now.
@@ -87,7 +87,7 @@ class Rulings:
         new_id: Callable[[], bytes],
     ) -> None:
         self.on_ruled: Callable[[Index], None] = lambda index: None
-        self.on_unrepeatable: Callable[[Index, Index, bool], None] = lambda first, last, lost: None
+        self.on_excused: Callable[[Index, Index, bool], None] = lambda first, last, lost: None
         self.on_news: Callable[[], None] = lambda: None
         self.on_snapshots_invalid: Callable[[Index, Index], None] = lambda first, last: None
         self.on_retrial: Callable[[Index, Index], None] = lambda first, last: None
@@ -165,8 +165,8 @@ class Rulings:
         report = self._reports.get(index, {}).get(replica)
         return report is not None and not report.answer
 
-    def may_execute(self, index: Index) -> bool:
-        """Say whether this copy may execute a command now; `on_news` tells when to ask again."""
+    def admit(self, index: Index) -> bool:
+        """Let this copy execute a command, or have it wait until `on_news`. A suspect that is let in is on trial."""
         if not self.is_suspect(index) or index <= self._agreement.agreed:
             return True
         if self._held.at != index:
@@ -186,7 +186,7 @@ class Rulings:
         return index in self._suspects or index in self._mine or index in self._cannot_report
 
     @property
-    def trying(self) -> bool:
+    def in_question(self) -> bool:
         """Whether a command in question is to be tried here, or by another copy first."""
         return bool(self._suspects or self._mine or self._cannot_report) and not self.undecided
 
@@ -289,7 +289,7 @@ class Rulings:
         elif isinstance(note, SetAside):
             if self.of(note.index) is None and note.index not in {*self._inherited, *self._dealt_with}:
                 self.on_snapshots_invalid(note.index, at)  # if it was answered, snapshots since then hold it,
-                self.on_unrepeatable(note.index, at, True)  # and later answers may rest on it
+                self.on_excused(note.index, at, True)  # and later answers may rest on it
                 if note.index <= self._ahead.trimmed:
                     log.error("a command can't be undone here: the log begins after it", index=note.index, hint=REPLACE)
                 self._set_aside(Ruling(note.index, "operator"))
@@ -318,7 +318,7 @@ class Rulings:
             self.on_snapshots_invalid(note.equal_until + 1, at)
         unable = [one.index for one in self.unable.values() if one.replica in voters.voters and not one.undone]
         if len(voters.voters) - len(unable) < voters.majority:
-            self.on_unrepeatable(min(unable), at, False)
+            self.on_excused(min(unable), at, False)
 
     def _resume(self, at: Index, index: Index, *, for_good: bool) -> None:
         """Take writes again that were refused because of the command at `index`.
@@ -335,7 +335,7 @@ class Rulings:
             self._disowned = None
         self.unable = {replica: unable for replica, unable in self.unable.items() if unable.index != index}
         if since := self.halts.end(at, index):
-            self.on_unrepeatable(since, at - 1, lost)
+            self.on_excused(since, at - 1, lost)
             if self.halts.in_force is None:
                 self.retrials[at] = Retrial(since, at, self._agreement.executed)
                 self.on_retrial(since, at)
