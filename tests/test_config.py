@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import socket
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -21,6 +23,7 @@ from outlive.config import (
     data_directory,
     load_run,
     load_sidecar,
+    shared_queue,
     supervisor_pid,
     voters_warning,
 )
@@ -357,3 +360,14 @@ def test_the_supervisor_of_a_process(monkeypatch: pytest.MonkeyPatch) -> None:
     assert supervisor_pid() is None
     monkeypatch.setenv("OUTLIVE_SUPERVISED", "4711")
     assert supervisor_pid() == 4711
+
+
+def test_the_shared_queue_never_blocks_in_another_process(monkeypatch: pytest.MonkeyPatch) -> None:
+    """All who hold it share that mode, and a copy of a socket that Python takes for blocking sets it."""
+    with socket.create_server(("127.0.0.1", 0)) as peers:
+        peers.setblocking(False)
+        monkeypatch.setenv("OUTLIVE_QUEUE", str(os.dup(peers.fileno())))
+        queue = shared_queue()
+        assert queue is not None
+        with queue, queue.dup():
+            assert not os.get_blocking(peers.fileno())

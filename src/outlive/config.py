@@ -413,7 +413,9 @@ def shared_queue() -> socket.socket | None:
     if not text.isdecimal():
         return None
     os.set_inheritable(int(text), False)  # or the service would hold it open
-    return socket.socket(fileno=int(text))
+    queue = socket.socket(fileno=int(text))
+    queue.setblocking(False)  # or `dup` makes it block, in all processes: a peer's accept would stop its event loop
+    return queue
 
 
 def kubernetes_address() -> str:

@@ -118,6 +118,7 @@ class Supervisor:
     async def run(self) -> int:
         """Run until stopped; returns the exit code."""
         server = HttpServer(Control(self))
+        self._shared_port.setblocking(False)  # see `config.shared_queue`
         self._shared_port.listen(limits.WAITING_CLIENTS_MAX)
         self._clients = Waiting(f"{HOST}:{self._front}", self._shared_port, http=self._run.protocol == "http")
         try:
