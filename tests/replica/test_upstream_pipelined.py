@@ -11,6 +11,7 @@ from tests.replica.parts import (
     echo,
     hang,
     http,
+    raw,
     until,
 )
 from tests.replica.test_upstream import Connect, ask, post
@@ -43,6 +44,14 @@ async def test_answers_that_come_together_are_matched_in_order(service: TinyServ
     held.answer_all()
     assert await pipeline.answered() == [(b"a", b"a"), (b"b", b"b"), (b"c", b"c"), (b"d", b"d")]
     assert service.connections == 1
+
+
+async def test_a_refusal_that_ends_the_connection_is_not_taken_for_the_first_answer(
+    service: TinyService, connect: Connect
+) -> None:
+    """So uvicorn refuses a method that it does not know, while it has not answered the calls before."""
+    service.answer = raw(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Length: 0\r\n\r\n")
+    assert (await Pipeline(connect(service, depth=4)).answered())[0] == (b"a", Fate.LOST)
 
 
 async def test_no_more_calls_are_on_a_connection_than_its_depth(service: TinyService, connect: Connect) -> None:

@@ -160,6 +160,10 @@ class Connection(asyncio.Protocol):
         try:
             outcome = self._parser.feed(data)
             while outcome is not None:
+                if outcome.status >= 400 and not self._parser.keep_alive and len(self._calls) > 1:
+                    # A server that reads ahead refuses what it can't parse at once, before earlier answers (uvicorn).
+                    self._fail(CallFailed(Fate.LOST, "a refusal that ends the connection may be of a later call"))
+                    return
                 self.moved_at = self._loop.time()
                 # After a failure many a service closes without saying so (uvicorn): a call sent there would be lost.
                 # Others refuse without reading the body (http.server), and take it for the start of the next call.
