@@ -76,11 +76,11 @@ async def test_a_route_may_order_what_is_called_safe(door: Door) -> None:
     assert len(door.replica.submitted) == 1
 
 
-@pytest.mark.parametrize(("named", "ordered"), [(b"delete", 1), (b"GET", 0)])
-async def test_a_field_may_make_something_else_of_a_get(door: Door, named: bytes, ordered: int) -> None:
+@pytest.mark.parametrize(("named", "reads"), [(b"delete", 0), (b"GET", 1)])
+async def test_a_get_that_a_field_makes_a_write_is_refused(door: Door, named: bytes, reads: int) -> None:
     await ask(door, b"GET /a", b"X-HTTP-Method-Override: GET", b"X-Method-Override: " + named)
     await ask(door, b"POST /a", b"X-HTTP-Method-Override: GET")
-    assert len(door.replica.submitted) == ordered + 1
+    assert (len(door.replica.submitted), len(door.replica.reads)) == (1, reads)
 
 
 async def test_the_index_of_an_earlier_answer_asks_for_no_older_state(door: Door) -> None:

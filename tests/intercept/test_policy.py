@@ -72,6 +72,11 @@ def test_a_path_that_can_be_read_in_two_ways_is_ordered(target: bytes) -> None:
     assert ROUTED.match(b"GET", target).mode is Mode.ORDERED
 
 
+def test_such_a_path_reads_where_no_route_orders_its_method() -> None:
+    policy = RoutePolicy([Route("/static/**", Mode.STALE), Route("/pay", Mode.ORDERED, methods=("POST",))])
+    assert [policy.match(method, b"/static//a").mode for method in (b"GET", b"PUT")] == [Mode.READ, Mode.ORDERED]
+
+
 def test_a_route_may_require_a_key() -> None:
     assert ROUTED.match(b"POST", b"/pay/7").key_required
     assert not ROUTED.match(b"POST", b"/other").key_required

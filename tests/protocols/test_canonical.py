@@ -92,7 +92,7 @@ def test_what_is_added_to_the_largest_request_leaves_room_in_a_command() -> None
 def test_via_comes_after_those_before_us_and_tells_the_version_received() -> None:
     request = parsed(b"GET / HTTP/1.0\r\nVia: 1.1 edge\r\nA: b\r\n\r\n")
     assert canonical_call(request, VIA).head == (
-        b"GET / HTTP/1.1\r\nHost: \r\nVia: 1.1 edge\r\nA: b\r\nVia: 1.0 outlive-r1\r\n"
+        b"GET / HTTP/1.1\r\nHost: localhost\r\nVia: 1.1 edge\r\nA: b\r\nVia: 1.0 outlive-r1\r\n"
     )
 
 

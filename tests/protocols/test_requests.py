@@ -116,8 +116,13 @@ def test_hosts(host: bytes) -> None:
     assert only(get(host=b"Host: " + host)).get(b"host") == host
 
 
+@pytest.mark.parametrize("host", [b"a:65536", b"[1.2]", b"[:::]:80"])
+def test_a_host_that_a_service_would_replace_by_its_own_is_refused(host: bytes) -> None:
+    assert events_of([get(host=b"Host: " + host)]) == ["bad_request"]
+
+
 def test_http10_needs_no_host_and_gets_one() -> None:
-    assert only(b"GET / HTTP/1.0\r\n\r\n").fields == [(b"Host", b"host", b"")]
+    assert only(b"GET / HTTP/1.0\r\n\r\n").fields == [(b"Host", b"host", b"localhost")]
     assert only(b"GET http://b.example/ HTTP/1.0\r\nA: b\r\n\r\n").get(b"host") == b"b.example"
 
 

@@ -104,7 +104,7 @@ class Front:
 
     def handle(self, request: Request, respond: Respond) -> None:
         """Answer one request, now or later."""
-        route = self._policy.match(_method(request), request.target)
+        route = self._policy.match(request.method, request.target)
         answer = self._answer_here(request) or _refuse(request, route)
         if answer is not None:
             respond(answer, self._ours, False)
@@ -180,16 +180,20 @@ class Front:
         return Outcome(200, _JSON, msgspec.json.encode(state))
 
 
-def _method(request: Request) -> bytes:
-    """Return what the service may take for the method. Some frameworks have a field change even that of a GET."""
-    named = [(request.get(name) or b"").upper() for name in METHOD_OVERRIDES if name in request.values]
-    unsafe = (method for method in named if method not in SAFE_METHODS)
-    return next(unsafe, request.method) if request.method in SAFE_METHODS else request.method
+def _hides_a_write(request: Request) -> bool:
+    """Say whether a field names an unsafe method for a safe one. Some frameworks heed that even of a GET.
+
+    As a read it would change one copy alone. Ordered, any client could stop all writes by a page that shows the time.
+    """
+    named = ((request.get(name) or b"").upper() for name in METHOD_OVERRIDES if name in request.values)
+    return request.method in SAFE_METHODS and any(method not in SAFE_METHODS for method in named)
 
 
 def _refuse(request: Request, route: Route) -> Outcome | None:
     """Return the refusal of a request whose fields for us make no sense, or None."""
     values = request.values
+    if _hides_a_write(request):
+        return _bad_field("A field that overrides the method with an unsafe one is taken with POST alone.")
     if b"idempotency-key" not in values:
         if route.key_required and route.mode is Mode.ORDERED:
             return problem(400, "key_required", "An Idempotency-Key is required", "Send one, and the same on a retry.")

@@ -6,8 +6,9 @@ stands for anything within a segment, `**` for anything at all. GET in a route c
 the same handler.
 
 Where routes are set, a path that could be understood in two ways (dot segments, doubled or encoded slashes,
-backslashes, path parameters, broken escapes) matches none and is ordered: order is what can't do harm. Case and a
-slash at the end are the operator's to spell out, if the service takes them for the same.
+backslashes, path parameters, broken escapes) matches none. It is ordered if any path with its method may be, so that no
+write gets by. Else it reads: an ordered read that answers by chance would stop all writes. Case and a slash at the end
+are the operator's to spell out, if the service takes them for the same.
 """
 
 from __future__ import annotations
@@ -67,7 +68,8 @@ class RoutePolicy:
         path = target.partition(b"?")[0]
         decoded = unquote_to_bytes(path)
         if _TWOFOLD.search(path) or _TWOFOLD.search(decoded):
-            return _ORDERED
+            ordered = (methods for _, methods, route in self._routes if route.mode is Mode.ORDERED)
+            return _ORDERED if any(not methods or method in methods for methods in ordered) else default
         for pattern, methods, route in self._routes:
             if (not methods or method in methods) and pattern.fullmatch(decoded):
                 return route

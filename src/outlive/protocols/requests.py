@@ -10,7 +10,9 @@ expectations than 100-continue; field names that gateways of the CGI family woul
 
 from __future__ import annotations
 
+import functools
 import re
+from ipaddress import IPv6Address
 
 import msgspec
 
@@ -40,7 +42,8 @@ _REQUEST_LINE = b"(" + TOKEN + b") (" + _TARGET + rb") HTTP/1\.([01])\r\n"
 _HEAD = re.compile(_REQUEST_LINE + b"(" + FIELD_LINES + rb")\r\n")
 _GOOD_REQUEST_LINE = re.compile(_REQUEST_LINE)
 _OTHER_VERSION = re.compile(TOKEN + b" " + _TARGET + rb" HTTP/[0-9]\.[0-9]\r\n")
-_HOST = re.compile(rb"(?:[0-9A-Za-z._~-]++|\[[0-9A-Fa-f:.]++\])(?::[0-9]{1,5}+)?")
+_HOST = re.compile(rb"(?:[0-9A-Za-z._~-]++|\[([0-9A-Fa-f:.]++)\])(?::([0-9]{1,5}+))?")
+_PORT_MAX = 65535
 _HOPS = re.compile(rb"[0-9]{1,9}")
 _ABSOLUTE = re.compile(rb"[Hh][Tt][Tt][Pp][Ss]?://([^/?]*+)(.*+)")
 
@@ -188,7 +191,7 @@ class RequestParser:
             _judge_names(fields, values, self._limits.fields_max)
         if method in _JUDGED_METHODS:
             _judge_method(method, values)
-        if target[0] != 0x2F or b"host" not in values or not _HOST.fullmatch(values[b"host"]):
+        if target[0] != 0x2F or b"host" not in values or not _is_host(values[b"host"]):
             target = _resolve(method, target, fields, values, http10)
         length = _framing(values, http10, self._limits.body_bytes_max)
         keep_alive, upgrade = not http10, b""
@@ -270,15 +273,15 @@ def _judge_method(method: bytes, values: dict[bytes, bytes]) -> None:
 def _resolve(method: bytes, target: bytes, fields: list[Field], values: dict[bytes, bytes], http10: bool) -> bytes:
     """Return the target in origin-form where it came in another, or without a Host (RFC 9112 §3.2, §3.3).
 
-    HTTP/1.0 may come without a Host; it gets one, empty if the target tells none.
+    HTTP/1.0 may come without a Host; it gets one, `localhost` if the target tells none.
     """
     host = values.get(b"host")
     if host is None and not http10:
         raise Malformed("Host is missing (RFC 9112 §3.2)")
-    if host is not None and not _HOST.fullmatch(host):
+    if host is not None and not _is_host(host):
         raise Malformed("Host is not one host with an optional port (RFC 9112 §3.2)")
     if target[0] == 0x2F or (target == b"*" and method == b"OPTIONS"):
-        authority, path = host or b"", target
+        authority, path = host or b"localhost", target
     else:
         authority, path = _split_absolute(method, target, host)
     if host is None:
@@ -287,12 +290,24 @@ def _resolve(method: bytes, target: bytes, fields: list[Field], values: dict[byt
     return path
 
 
+@functools.lru_cache(maxsize=64)
+def _is_host(authority: bytes) -> bool:
+    """Say whether any service can use this. One that can't puts its own port into redirects, and copies differ."""
+    match = _HOST.fullmatch(authority)
+    if match is None or int(match[2] or 0) > _PORT_MAX:
+        return False
+    try:
+        return not match[1] or bool(IPv6Address(match[1].decode()))
+    except ValueError:
+        return False
+
+
 def _split_absolute(method: bytes, target: bytes, host: bytes | None) -> tuple[bytes, bytes]:
     match = _ABSOLUTE.fullmatch(target)
     if match is None:
         raise Malformed("the target is neither a path nor an http or https URI (RFC 9112 §3.2)")
     authority, path = match.groups()
-    if not _HOST.fullmatch(authority) or (host is not None and authority.lower() != host.lower()):
+    if not _is_host(authority) or (host is not None and authority.lower() != host.lower()):
         raise Malformed("the target's authority is not the Host (RFC 9112 §3.2.2)")
     if not path and method == b"OPTIONS":
         return authority, b"*"
