@@ -17,6 +17,7 @@ from tests.storage.made import CLUSTER, made
 from outlive import limits
 from outlive.ordering import Delivered
 from outlive.protocols.fields import HttpLimits
+from outlive.replica.apply import FAILED_BEFORE
 from outlive.replica.difference import CHANCE, Difference
 from outlive.replica.drivers import HttpDriver, StateDriver
 from outlive.replica.notes import SetAside, note_command
@@ -118,7 +119,8 @@ async def test_a_command_that_is_set_aside_behind_the_end_is_passed_over(drilled
     assert drilled.process.lives[-1][-1] == b"%d" % END, "it stands still where the later snapshot was taken"
 
 
-async def test_what_failed_at_living_copies_for_a_moment_is_left_out(drilled: Drilled) -> None:
+@pytest.mark.parametrize("stored", [Outcome(500, b"", b"busy"), Outcome(504, b"", b"busy"), FAILED_BEFORE])
+async def test_what_failed_at_living_copies_for_a_moment_is_left_out(drilled: Drilled, stored: Outcome) -> None:
     """The 10th failed for a moment. The 11th always does, and not before it is kept."""
 
     async def fail_late_at_11(request: Request, writer: asyncio.StreamWriter) -> None:
@@ -130,8 +132,8 @@ async def test_what_failed_at_living_copies_for_a_moment_is_left_out(drilled: Dr
 
     drilled.service.answer = fail_late_at_11
     sessions = SessionTable()
-    for number in (10, 11):
-        sessions.store(number, command(number), Outcome(500, b"", b"busy"))
+    sessions.store(10, command(10), stored)
+    sessions.store(11, command(11), Outcome(500, b"", b"busy"))
     drilled.sessions = list(sessions.dump())
     assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
 

@@ -189,13 +189,9 @@ class SessionTable:
         if len(self.dealt_with) > limits.LETTERS_MAX:
             del self.dealt_with[next(iter(self.dealt_with))]
 
-    def failed(self) -> frozenset[Index]:
-        """Return the commands that the service failed; 502 and 504 may stand for an answer that is not known."""
-        return frozenset(
-            session.index
-            for session in self._sessions.values()
-            if session.outcome.status >= 500 and session.outcome.status not in (502, 504)
-        )
+    def outcomes(self) -> dict[Index, Outcome]:
+        """Return what came of each command that is remembered."""
+        return {session.index: session.outcome for session in self._sessions.values()}
 
     def dump(self) -> Iterator[bytes]:
         """Copy the table now, and yield the copy in slices, to be encoded wherever the iterator is taken.

@@ -31,7 +31,7 @@ from outlive.consensus.core import Change
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered, OrderingStatus
 from outlive.protocols.fields import HttpLimits
-from outlive.replica.apply import Applier
+from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applier
 from outlive.replica.difference import Difference, first_difference
 from outlive.replica.drivers import StateDriver
 from outlive.replica.majority import Majority, MajorityOptions
@@ -207,7 +207,7 @@ class StandIn:
         running = asyncio.create_task(recovery.run())
         try:
             await self._arrival(end, applier, restorer, running)
-            self.failed = applier.sessions.failed()
+            self.failed = _failed(applier.sessions)
             state = await asyncio.to_thread(take_state, self._driver, store, start)
             self.misread = await asyncio.to_thread(self._samples.differing, until or start)
             return state
@@ -264,7 +264,7 @@ async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequ
     there = await stand_in.carry_on(start, log, end)
     parted = stand_in.between(there, end)
     # The service may have failed some for a moment, and living copies do not make that good.
-    made_good = SessionTable.load(end.sessions()).failed() - stand_in.failed if parted else None
+    made_good = _failed(SessionTable.load(end.sessions())) - stand_in.failed if parted else None
     if not parted or (made_good and not stand_in.between(await stand_in.carry_on(start, log, end, made_good), end)):
         misread = misread or stand_in.misread
         return not_taken_back(misread) if misread else DrillReport("passed")
@@ -273,6 +273,16 @@ async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequ
             return not_taken_back(lost)
     by_chance = stand_in.between(there, await stand_in.carry_on(start, log, end))
     return DrillReport("parted", difference=by_chance or msgspec.structs.replace(parted, cause=INCOMPLETE))
+
+
+def _failed(sessions: SessionTable) -> frozenset[Index]:
+    """Return the commands that a copy failed, or left out. A 502 may stand for an answer that broke off."""
+    return frozenset(
+        index
+        for index, outcome in sessions.outcomes().items()
+        if outcome == FAILED_BEFORE
+        or (outcome.status >= 500 and outcome.status != 502 and outcome != OUTCOME_FORGOTTEN)
+    )
 
 
 def not_taken_back(lost: Difference) -> DrillReport:
