@@ -112,6 +112,7 @@ class ByRequests:
             "app_pid": copy.service.pid,
             "service_restart_wanted": copy.service.restart_wanted,
             "restarts": copy.service.restarts,
+            "why_rebuilt": copy.recovery.why_rebuilt,
             "single_use": copy.lane.single_use,
             "connections": server.connections,
             "refused": server.refused,

@@ -116,8 +116,9 @@ def cause(letter: Row) -> str:
 
 
 def progress(rows: Sequence[Row]) -> list[str]:
-    """The long work that replicas are busy with, each in a line."""
-    return [f"{row['name']} {row['progress']}" for row in rows if row.get("progress")]
+    """The long work that replicas are busy with, and why, each in a line."""
+    lines = [f"{row['name']} is rebuilt: {row['why_rebuilt']}" for row in rows if row.get("why_rebuilt")]
+    return lines + [f"{row['name']} {row['progress']}" for row in rows if row.get("progress")]
 
 
 def troubles(rows: Sequence[Row]) -> list[str]:

@@ -28,11 +28,8 @@ class Letter(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def request(self) -> str:
-        """Method and path, less the query, which may hold what is nobody's business."""
-        if not self.head:
-            return f"one of the requests up to index {self.index}"
-        method, target, *_ = self.head.split(b" ", 2)
-        return f"{method.decode('latin-1')} {target.partition(b'?')[0].decode('latin-1')}"
+        """What to call it."""
+        return request_line(self.head) if self.head else f"one of the requests up to index {self.index}"
 
     @property
     def why(self) -> str:
@@ -55,6 +52,12 @@ _WHY = {
     "ends later": "The service ends each time soon after it has answered the request",
 }
 _LIKELY = {"set-cookie": "random session ids", "location": "random ids", "etag": "times or random ids"}
+
+
+def request_line(head: bytes) -> str:
+    """Return method and path, less the query, which may hold what is nobody's business."""
+    method, target, *_ = head.split(b" ", 2)
+    return f"{method.decode('latin-1')} {target.partition(b'?')[0].decode('latin-1')}"
 
 
 def letter(index: Index, command: Command, cause: Cause, differing: str = "") -> Letter:

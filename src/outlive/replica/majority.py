@@ -204,7 +204,8 @@ class Majority:
         request, body = (b"", b"") if command is None else (command.head, command.body)
         parts = {} if answered is None else self.digest_of.parts(answered.outcome)
         differs = index <= self.agreement.agreed  # else it is only its own earlier answer that it can't give again
-        differs &= not is_made_good(agreed, ours)  # that is left out in the end, so it is no reason to give up
+        # What is left out in the end is no reason to give up.
+        differs &= not (is_made_good(agreed, ours) or self.agreement.left_out(index))
         undone = agreed_status < 400 and status != agreed_status
         self.on_rebuild(
             Trouble(index, differing_part(ours, agreed, parts), local, differs, request, body, undone, parts)

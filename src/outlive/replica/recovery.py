@@ -24,6 +24,7 @@ from outlive.ordering import Ordering
 from outlive.replica.apply import Applier
 from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.inquest import Inquest
+from outlive.replica.letters import request_line
 from outlive.replica.majority import Trouble
 from outlive.replica.notes import Cause
 from outlive.replica.reads import BAD_UPSTREAM
@@ -36,6 +37,7 @@ from outlive.types import Index, Slot
 log = structlog.get_logger(room="replica")
 
 State = Literal["starting", "replaying", "ready", "lagging", "down"]
+LOADING = ": if the service was only starting, give --ready PATH; else this becomes a dead letter in a few minutes"
 DIFFERENCES_MAX = 3
 """A copy that differs so often in a row, at whichever commands, can't be kept the same. At one command, twice is."""
 
@@ -64,6 +66,8 @@ class Recovery:
         """Told that the service closes connections without an answer, so that each call needs its own."""
         self.is_passing: Callable[[], bool] = lambda: False
         """Whether the service has passed calls to answer."""
+        self.why_rebuilt = ""
+        """Why the service was last rebuilt; empty once it is ready again."""
         self._mode = mode
         self._service = service
         self._ordering = ordering
@@ -198,6 +202,7 @@ class Recovery:
                 why = "the service has ended"
                 self._note_end()
                 self._suspect("ended")
+            self.why_rebuilt = why
             log.warning("service is rebuilt", why=why, applied=self._applier.applied)
         finally:
             for task in tasks:
@@ -214,6 +219,7 @@ class Recovery:
                 pass
             self._majority.histories.compare()  # or a copy that has parted would serve for a moment after each start
             self._pause, self._differed, self._differences = 0.0, Trouble(0, ""), 0
+            self.why_rebuilt = ""
             self._believe_snapshots()
             self._awake_at = self._loop.time()
             self._enter("ready")
@@ -348,7 +354,7 @@ class Recovery:
         if loads:
             failing = self._loop.time() - self._failing_since  # so that each start gets more than twice the time
             self._pause = min(max(failing, limits.BACKOFF_SECONDS_MIN), limits.LOADING_SECONDS_MAX)
-            why += ": if the service was only starting, give --ready PATH"
+            why += LOADING
         elif trouble.differs and (index == before.at or often):
             why = _moving_part(before, trouble) or why
             log.error("this copy can't be kept the same", index=index, differing=why)
@@ -356,7 +362,8 @@ class Recovery:
             self._pause, self._differences = limits.BACKOFF_SECONDS_MAX, 0
         elif trouble.local:
             self._majority.believes_503 = True  # it does not load for ever
-        return f"command {index}: {why}"
+        named = f" ({request_line(trouble.request)})" if trouble.request else ""
+        return f"command {index}{named}: {why}"
 
     def _enter(self, state: State) -> None:
         self._state = state
