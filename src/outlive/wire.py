@@ -151,6 +151,8 @@ class Channel(enum.IntEnum):
     """What each copy of the service answered. By files: whether a replica has files to start from."""
     HISTORY = 4
     """One digest over all that a copy answered."""
+    LEAVING = 5
+    """By files: a replica that is about to end asks the others to stay until its clients have their answers."""
 
 
 _CHANNEL_CHECKSUMS = {channel: crc32(bytes((channel,))) for channel in Channel}

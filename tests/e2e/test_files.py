@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
+import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -111,3 +114,18 @@ def test_a_typo_beside_fresh_drops_nothing(clusters: Clusters, project: Path) ->
     mistyped = Cluster(COMMAND, cluster.directory, "--fresh", "--files", "dat", project=project)
     assert mistyped.process.wait(30) == 2
     assert len([*cluster.data_dir.glob("r?/data/log")]) == 3
+
+
+@pytest.mark.parametrize(("ended", "asked"), [("all", "executor"), ("all", "another"), ("executor", "another")])
+def test_a_drain_answers_what_is_under_way(clusters: Clusters, project: Path, ended: str, asked: str) -> None:
+    cluster = clusters.start(COMMAND, "--files", "data", project=project)
+    executor = cluster.replica(executing(cluster))
+    url = executor.client_url if asked == "executor" else min({*cluster.urls()} - {executor.client_url})
+    with ThreadPoolExecutor() as pool, Client(url) as client, Client(executor.app_url) as service:
+        answer = pool.submit(client.ask, "POST", "/slow", b"note")
+        eventually(lambda: b"note" in service.ask("GET", "/").body, 10, "the service has the request")
+        assert executor.sidecar_pid is not None
+        os.kill(cluster.process.pid if ended == "all" else executor.sidecar_pid, signal.SIGTERM)
+        assert answer.result().status == 201
+    if ended == "all":
+        assert cluster.process.wait(15) == 0

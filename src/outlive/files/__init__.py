@@ -9,6 +9,7 @@
 - A replica that missed more than the log holds gets a whole image by `catch_up`.
 - Clients come in at the `front`, each by a `door`, or by an `http_door` that follows their `exchanges`. What they are
   answered waits at the `gate`. From a follower the way is: HttpDoor, Guest, the executor's Door, Caller, service.
+- Replicas that are `leaving` together wait for each other's clients.
 - A `keyed_gate` has a request with a key executed once, and `keys` holds what came of it.
 - What operators want are `errands`, by which files go `outside` and come in. `copy` puts one replica together.
 """

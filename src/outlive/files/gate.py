@@ -101,6 +101,8 @@ class Gate(Passage):
         self.held = asyncio.Event()
         """Set while answers wait."""
         self._answers: list[tuple[Client, bytes]] = []
+        self._awaited: set[Client] = set()
+        """Whose answers `answered` waits for."""
         self._last_round = 0
         """How many answers were noted last."""
         self._body_timer: asyncio.TimerHandle | None = None
@@ -114,6 +116,7 @@ class Gate(Passage):
         """Hold an answer back."""
         client.hold(data)
         self.unanswered.discard(client)
+        self._awaited.discard(client)
         if data and self._answers and self._answers[-1][0] is client:
             data = self._answers.pop()[1] + data  # one system call for head and body
         self._answers.append((client, data))
@@ -161,6 +164,13 @@ class Gate(Passage):
         if self._closed:
             self._settle(self._marks, counted=False)
         return mark
+
+    async def answered(self) -> None:
+        """Return once all who wait now have got an answer, or its beginning."""
+        self._awaited = {*self.unanswered}
+        while self._awaited & self.unanswered:
+            await asyncio.sleep(limits.TICK_SECONDS)
+        await asyncio.wait([self.settled()])
 
     def close(self) -> None:
         """Cut all connections; what is held back never leaves."""

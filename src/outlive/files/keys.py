@@ -25,7 +25,7 @@ UNKNOWN = problem(
     504,
     "outcome_unknown",
     "It is not known whether the service has executed the request",
-    "the service, or its machine, was lost before it answered; look before you send it again",
+    "the service closed the connection or was lost before it answered; look before you send it again",
 )
 _TABLES = """
 CREATE TABLE IF NOT EXISTS keys (number INTEGER PRIMARY KEY, id BLOB UNIQUE, fingerprint BLOB, answer INTEGER);

@@ -15,6 +15,7 @@ from outlive.config import FilesConfig, SidecarConfig
 from outlive.files.copy import FilesCopy, FilesOptions
 from outlive.files.executor import Places
 from outlive.files.front import FilesFront
+from outlive.files.leaving import Leaving
 from outlive.files.reach import Reach
 from outlive.intercept.connection import Respond
 from outlive.ops import compose
@@ -25,7 +26,8 @@ from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.protocols.problems import problem
 from outlive.protocols.requests import Request
 from outlive.replica.processes import processes_of
-from outlive.transport import Transport
+from outlive.replica.wiring import MeshChannel
+from outlive.transport import Channel, Transport
 from outlive.types import ReplicaId
 
 USUAL_LAG = 16
@@ -60,6 +62,8 @@ class ByFiles:
         )
         self._copy = copy = FilesCopy(ordering, mesh, self._service, processes, options)
         copy.on_turn = turned
+        self._leaving = Leaving(MeshChannel(mesh, Channel.LEAVING))
+        mesh.subscribe(Channel.LEAVING, self._leaving.on_message)
         self._reach = Reach(lambda: copy.mirror.reign)
         port, home, root = places.address[1], Path(files.work).parent, Path(files.project).absolute()
         place = files.shown or config.app.place or str(root)
@@ -107,11 +111,10 @@ class ByFiles:
         self._gate.close()
 
     async def drain(self) -> None:
-        """Let the clients here get their answers, then have another replica take over.
-
-        Replicas that are told to end together need each other's votes for these answers, so none goes at once.
-        """
-        await self._front.drain(limits.LAST_ANSWERS_SECONDS_MAX)
+        """Let clients get their answers, also those that peers have brought; then have another replica take over."""
+        gate = self._copy.executor.gate
+        brought = [] if gate is None else [gate.answered()]
+        await self._leaving.finish(self._front.drain(limits.LAST_ANSWERS_SECONDS_MAX), *brought)
         await self._copy.executor.hand_over()
         await asyncio.sleep(limits.LAST_CHECKPOINT_QUIET_SECONDS)
 

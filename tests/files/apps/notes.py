@@ -36,6 +36,8 @@ class Handler(BaseHTTPRequestHandler):
             time.sleep(0.01)
             if select.select([self.connection], [], [], 0)[0]:
                 return  # its client is gone, so nobody wants the answer
+        if self.path == "/slow":
+            time.sleep(2)
         if self.path == "/half":  # of an answer that ends with its connection
             self.send_response(200)
             self.end_headers()
