@@ -25,6 +25,7 @@ from tests.replica.parts import (
 )
 
 from outlive import limits
+from outlive.protocols.fields import HttpLimits
 from outlive.replica import upstream
 from outlive.replica.upstream import CallFailed, Fate, Upstream
 from outlive.types import Outcome
@@ -484,3 +485,14 @@ async def test_an_answer_may_lead_to_the_next_call(service: TinyService, connect
     one.call(POST, b"POST", again)
     await until(lambda: len(answers) == 50)
     assert service.connections == 1
+
+
+@pytest.mark.parametrize(("status", "taken"), [(400, 400), (200, Fate.BROKEN)])
+async def test_only_a_refusal_may_end_by_a_reset(status: int, taken: object) -> None:
+    """Node resets the connection if it has not read all of a body that it refuses, and else closes it."""
+    answers: list[upstream.Answer] = []
+    connection = upstream.Connection(HttpLimits(), 1, lambda: False)
+    connection.call(post(b"a"), b"POST", answers.append)
+    connection.data_received(b"HTTP/1.1 %d Any\r\nConnection: close\r\n\r\n" % status)
+    connection.connection_lost(ConnectionResetError())
+    assert (answers[0].fate if isinstance(answers[0], CallFailed) else answers[0].status) == taken

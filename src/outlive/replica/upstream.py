@@ -199,7 +199,8 @@ class Connection(asyncio.Protocol):
             return
         if outcome is not None and self._calls:
             # An answer that ends with its connection looks whole if the service died in the middle of it.
-            broken = exc is not None or self._is_dying()
+            # A refusal may end by a reset, as chance has it: the service has not read all of the body (Node).
+            broken = (exc is not None and outcome.status < 400) or self._is_dying()
             self._calls.popleft()(CallFailed(Fate.BROKEN, "the service ended while it answered") if broken else outcome)
             self._used = True  # what was called behind that was not cut off
         self._fail(CallFailed(self._lost, "the service closed the connection without an answer"))
