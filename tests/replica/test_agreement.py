@@ -99,6 +99,16 @@ def test_who_forgot_an_answer_goes_with_any(crowd: Crowd) -> None:
     assert not one.troubles
 
 
+def test_who_forgot_its_answer_to_what_is_set_aside_holds_it_all_the_same(crowd: Crowd) -> None:
+    one, two, three_ = three(crowd, 1)
+    one.give(UNKNOWN)
+    for copy in (two, three_):
+        copy.give(NOT_EXECUTED)
+    one.agreement.next_set_aside = lambda first: 1 if first == 1 else FOR_EVER
+    crowd.pass_time()
+    assert one.troubles == [WrongAnswer(1, UNKNOWN, NOT_EXECUTED)]
+
+
 def test_who_forgot_an_answer_votes_once(crowd: Crowd) -> None:
     """Two copies that differ could else both find a majority with it."""
     one, two, three_ = three(crowd, 1)

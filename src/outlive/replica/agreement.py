@@ -45,6 +45,7 @@ from outlive.replica.answers import (
     alike,
     did_not_succeed,
     excused,
+    first_kept,
     is_made_good,
     of_other_requests,
     status_of,
@@ -460,7 +461,7 @@ class Agreement:
                 digests = digests[:begin] + excused(digests[begin:end], lost=lost) + digests[end:]
         own = self._ledger.run(first, self.agreed)
         self._ledger.put(first, digests)
-        same = alike(own, digests)
+        same = first_kept(own, digests, alike(own, digests))
         if same < len(own) // DIGEST_BYTES:
             self._ledger.cut(self.agreed)  # what this copy answered later rests on a wrong answer
             wrong = first + same
