@@ -301,6 +301,7 @@ async def test_options_may_go_only_so_far(door: Door) -> None:
         b"/state?x=1",
         b"/STATE",
         b"//state",
+        b"//host/state",
         b"/./state/",
         b"/a/../state",
         b"/%73tate",

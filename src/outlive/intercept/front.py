@@ -207,7 +207,8 @@ def _refuse(request: Request, route: Route) -> Outcome | None:
 def _readings(target: bytes) -> set[bytes]:
     """Return the paths that a lenient service may read in a target, so that none is reached by a disguise."""
     path = unquote_to_bytes(_PARAMETERS.sub(b"", target.partition(b"?")[0]))
-    plain = (_PARAMETERS.sub(b"", each).replace(b"\\", b"/") for each in (path, path.partition(b"?")[0]))
+    plain = [_PARAMETERS.sub(b"", each).replace(b"\\", b"/") for each in (path, path.partition(b"?")[0])]
+    plain += [each.lstrip(b"/").partition(b"/")[2] for each in plain if each.startswith(b"//")]  # as //host/path
     return {posixpath.normpath(b"/" + each.lstrip(b"/")).lower() for each in plain}
 
 

@@ -22,6 +22,7 @@ from outlive.protocols.fields import (
     FIELD_LINES,
     HOP_BY_HOP,
     INTERNAL,
+    METHOD_OVERRIDES,
     TOKEN,
     Field,
     HeadLines,
@@ -49,7 +50,7 @@ _ABSOLUTE = re.compile(rb"[Hh][Tt][Tt][Pp][Ss]?://([^/?]*+)(.*+)")
 
 _JUDGED_METHODS = frozenset({b"CONNECT", b"TRACE", b"OPTIONS"})
 _SINGLE = (b"host", b"content-length", b"transfer-encoding", b"expect", b"max-forwards")
-_JUDGED = HOP_BY_HOP | frozenset(_SINGLE) | {b"x-forwarded-for"}
+_JUDGED = HOP_BY_HOP | frozenset(_SINGLE) | {b"x-forwarded-for", b"accept-encoding", *METHOD_OVERRIDES}
 _CHUNKED = -1
 """In place of a length."""
 
@@ -189,6 +190,8 @@ class RequestParser:
         fields, values = split_fields(block)
         if len(fields) > self._limits.fields_max or len(values) != len(fields) or b"_" in b"".join(values):
             _judge_names(fields, values, self._limits.fields_max)
+        if method != method.upper():  # Django would take `get` for GET, which we had ordered
+            raise Malformed("the method is not in capitals")
         if method in _JUDGED_METHODS:
             _judge_method(method, values)
         if target[0] != 0x2F or b"host" not in values or not _is_host(values[b"host"]):
