@@ -105,6 +105,11 @@ def test_what_an_operator_has_to_see_to() -> None:
     assert "copies have parted" in view.troubles([READY | {"parted": 1}])[0]
 
 
+def test_what_a_restored_service_may_lack_is_said_once() -> None:
+    (line,) = view.doubts([READY, READY | {"may_lack": "/orders"}, READY | {"may_lack": "/orders"}])
+    assert line.endswith("unless that is a migration: /orders")
+
+
 def test_why_a_copy_is_rebuilt_is_said() -> None:
     assert view.progress([READY, READY | {"why_rebuilt": "command 1"}]) == ["r1 is rebuilt: command 1"]
 

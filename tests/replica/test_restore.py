@@ -350,3 +350,4 @@ async def test_a_snapshot_in_slight_doubt_is_used_once_the_earlier_one_has_faile
             await restorer.confirm(snapshot)
     assert await restorer.newest() is new
     await restorer.confirm(new)
+    assert restorer.unconfirmed == "it differs"

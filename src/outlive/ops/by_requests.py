@@ -95,7 +95,8 @@ class ByRequests:
 
     def work(self) -> Work | None:
         """Return the long work that is under way, if any."""
-        return work_of(self._copy.transfer, self._copy.applier.applied, 0 if self.ready else self._copy.recovery.lag)
+        replays = self._copy.recovery.state in ("replaying", "lagging")  # else it waits for its service
+        return work_of(self._copy.transfer, self._copy.applier.applied, self._copy.recovery.lag if replays else 0)
 
     def status(self) -> dict[str, Any]:
         """Return what /status tells of this copy."""
@@ -112,6 +113,7 @@ class ByRequests:
             "app_pid": copy.service.pid,
             "service_restart_wanted": copy.service.restart_wanted,
             "restarts": copy.service.restarts,
+            "may_lack": copy.unconfirmed,
             "why_rebuilt": copy.recovery.why_rebuilt,
             "single_use": copy.lane.single_use,
             "connections": server.connections,

@@ -276,6 +276,8 @@ def pause(replica: Replica, data_dir: DataDir = None) -> None:
 @app.command()
 def resume(replica: Replica, data_dir: DataDir = None) -> None:
     """Let a paused replica go on."""
+    if replica == "leader":
+        raise Misuse("a paused replica leads no longer - command line", "name it as `outlive status` does")
     act(data_dir, replica, "resume")
 
 

@@ -189,6 +189,8 @@ class RunDirectory:
             )
         replicas = self._stopped(cluster)
         if requests := requests_at_stake(replicas):
+            bare = [replica.directory.parent.name for replica in replicas if not replica.snapshot()]
+            change += f", {' and '.join(bare)} has no sound snapshot" if 0 < len(bare) < len(replicas) else ""
             raise IdentityRefused(
                 f"{change}, and what was asked since (requests: {requests}) would be executed again by other rules:"
                 f" answered writes could vanish - {self.path}",

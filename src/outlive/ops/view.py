@@ -142,6 +142,12 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     return [*lines, f"dead letters: {count}, see `outlive deadletter list`"] if count else lines
 
 
+def doubts(rows: Sequence[Row]) -> list[str]:
+    """What an operator has to look at, though it may be as it should."""
+    lacks = dict.fromkeys(filter(None, (row.get("may_lack") for row in rows)))
+    return [f"the service may lack some of its snapshot, unless that is a migration: {why}" for why in lacks]
+
+
 def message(line: str, head: str, body: bytes) -> str:
     """An HTTP message for people: what a terminal might take for a command is shown by its number."""
     text = f"{line}{head}\r\n".replace("\r\n", "\n") + body.decode(errors="backslashreplace")

@@ -74,7 +74,10 @@ PASS_UNKNOWN = problem(
     "it was passed on to the service of this replica alone; only the service can tell",
 )
 BAD_UPSTREAM = problem(
-    502, "bad_upstream", "The service gave no valid HTTP answer", "this is a fault of the service, not of the request"
+    502,
+    "bad_upstream",
+    "The service gave no valid HTTP answer",
+    "it broke off, or was malformed or too large (the replica's log says which); a write may have had its effect",
 )
 
 _WANTS_EVENTS = re.compile(rb"^accept:.*text/event-stream", re.IGNORECASE | re.MULTILINE)

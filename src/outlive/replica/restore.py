@@ -62,6 +62,8 @@ class Restorer:
         """The service must not run while it gets its state."""
         self.log_is_coming: Callable[[], bool] = lambda: False
         """Whether the log ends before the newest snapshot, and peers will tell the rest."""
+        self.unconfirmed = ""
+        """What the service may lack of the last snapshot, with which it serves for want of an earlier start."""
         self._store = store
         self._driver = driver
         self._ordering = ordering
@@ -123,6 +125,7 @@ class Restorer:
         if doubt is not None and (doubt.certain or self._can_start_before(snapshot)):
             self._give_up(snapshot, doubt.why)
             raise RestoreFailed(doubt.why)
+        self.unconfirmed = "" if doubt is None else doubt.why
         if doubt is not None:
             log.warning(UNCONFIRMED, index=snapshot.index, why=doubt.why, hint=UNCONFIRMED_HINT)
         self._all_failed = False

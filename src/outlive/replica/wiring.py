@@ -186,6 +186,11 @@ class Copy:
             return self._restorer.failure
         return self.drill.statistics().why if self.drill and self.drill.ended_badly else ""
 
+    @property
+    def unconfirmed(self) -> str:
+        """What the service may lack of its snapshot, though it serves."""
+        return self._restorer.unconfirmed if self._restorer else ""
+
     def duties(self) -> list[Coroutine[Any, Any, None]]:
         """Return what goes on until the end."""
         more = [part.run() for part in (self.transfer, self.drill) if part is not None]

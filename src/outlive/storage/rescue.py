@@ -83,6 +83,8 @@ def rescue(directory: Path, identity: Identity, membership: Membership, now: dat
 def _alone(survivor: ReplicaId, before: Membership, recovered: Recovered) -> Membership:
     """Return the membership of the survivor alone: the one in force if it is alone already."""
     addresses = tuple((member, address) for member, address in before.addresses if member == survivor)
+    if not before.members:
+        raise Misuse(f"the store of replica {survivor} is empty", "rescue one that still has its data")
     if survivor not in before.members:
         raise Misuse(f"replica {survivor} is no member of the cluster: {before.members} are", "rescue one of these")
     if before.members == (survivor,):
