@@ -256,7 +256,8 @@ def copy(
         passes_max=share.passed,
         tunnels_max=share.tunnels,
     )
-    process = service(config, presumed_fresh=order.first_life)
+    founds = order.first_life and bool(founders(config).voters)  # beside one that joins, an old copy may still run
+    process = service(config, presumed_fresh=founds)
     world = World(lambda: time.time_ns() // 1_000_000, random.SystemRandom())
     kept = saving(config)
     if kept is None and not order.base.slot:

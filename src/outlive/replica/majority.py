@@ -74,6 +74,9 @@ RETRIED = "all copies execute anew what followed, since they may differ"
 FORGOTTEN = "nobody can tell any more what the majority answered"
 
 
+HALF_BUILT: Index = -1
+"""In place of the first wrong command: the service's state is being exchanged, and may be anything."""
+
 NOTED = Outcome(204, b"", b"")
 """What comes of a command that is for the replicas."""
 

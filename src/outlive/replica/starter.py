@@ -17,6 +17,7 @@ from outlive import limits
 from outlive.errors import Misuse
 from outlive.ordering import Ordering
 from outlive.replica.apply import Applier
+from outlive.replica.majority import HALF_BUILT
 from outlive.replica.notes import Cause
 from outlive.replica.restore import RestoreFailed, Restorer
 from outlive.replica.service import Service
@@ -94,7 +95,7 @@ class Starter:
             raise Misuse(what, 'set snapshot.driver, or state = "directory", as before')
         snapshot = None if self._restorer is None else await self._restorer.newest()
         self.began_with = 0 if snapshot is None else snapshot.index
-        if self._mode == "contract":
+        if self._mode == "contract" and self._majority.wrong_at != HALF_BUILT:
             last = await self._told_index()
             if last >= self.began_with:
                 return await self._go_on(last, snapshot)
@@ -110,7 +111,7 @@ class Starter:
         if not await self._log_reaches(last):
             return False
         if self._is_wrong(last, known):
-            await (self._start_over() if snapshot is None else self._rebuild(snapshot))
+            await self._rebuild(snapshot)
             return True
         self._majority.differs_no_more()  # the service has not kept that command
         while not self._applier.assume_applied(last):
@@ -145,11 +146,14 @@ class Starter:
 
     async def _rebuild(self, snapshot: Snapshot | None) -> None:
         """Start a service that holds nothing but the state of the snapshot, if there is one."""
-        restorer = self._restorer
-        if snapshot is None or restorer is None:
-            await self._service.start_fresh()
+        if self._mode == "contract":
+            self._majority.differs_since(HALF_BUILT)  # if this is broken off, the index that it tells means nothing
+        if snapshot is not None and self._restorer is not None:
+            await self._start_with(snapshot, self._restorer)
+        elif self._mode == "contract":
+            await self._start_over()
         else:
-            await self._start_with(snapshot, restorer)
+            await self._service.start_fresh()
         self._majority.differs_no_more()
         await self._remember(snapshot)
 
@@ -167,8 +171,6 @@ class Starter:
         if last := await self._told_index():
             what = f"the service holds a command that the others do not, and still tells index {last} when started anew"
             raise RestoreFailed(f"{what}: have it keep its state in $OUTLIVE_STATE_DIR, or empty that yourself")
-        self._majority.differs_no_more()
-        self._applier.forget()
 
     async def _remember(self, snapshot: Snapshot | None) -> None:
         """Have the applier stand where the snapshot was taken."""
