@@ -206,7 +206,7 @@ class FrameReader:
 # --- greeting --------------------------------------------------------------------------------------------------------
 
 WIRE_MAGIC = b"outlive"
-WIRE_VERSION = 2
+WIRE_VERSION = 3
 
 STORE_ID_BYTES = 16
 NONCE_BYTES = 16

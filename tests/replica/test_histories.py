@@ -12,6 +12,7 @@ from tests.replica.three import ONE, THREE, TWO, Three, Way
 
 from outlive import limits
 from outlive.errors import StorageBroken
+from outlive.replica.histories import CODEC, History, Link
 from outlive.types import Index, ReplicaId
 
 ALL = (ONE, TWO, THREE)
@@ -72,6 +73,15 @@ async def test_without_a_majority_nobody_ends_and_all_say_so(three: Comparing) -
     await three.execute(1, b"a", b"a", b"a")
     await three.execute(2, b"b", b"other")
     assert (three.ended, three.parted) == (set(), [{TWO}, {ONE}, set()])
+
+
+async def test_one_peer_that_claims_a_majority_ends_nobody(three: Comparing) -> None:
+    """It was away while the others were started anew, and goes by what they told before."""
+    await three.execute(1, b"a", b"a")
+    old = Link(1, b"old")
+    three.views[ONE].histories.on_message(THREE, CODEC.encode(History(old, old)))
+    three.views[ONE].histories.compare()
+    assert three.parted[0] == {THREE}
 
 
 async def test_one_that_is_behind_is_compared_where_it_stands(three: Comparing) -> None:

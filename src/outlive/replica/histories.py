@@ -89,29 +89,35 @@ class Histories:
         """Compare and tell for ever; ends by being cancelled, or as `compare` does."""
         while True:
             await asyncio.sleep(limits.ANSWERS_BEAT_SECONDS)
-            self.compare()
             if latest := self._link(self._agreement.confirmed):
                 channel.send(channel.peers(), CODEC.encode(History(latest, self._shared(latest))))
+            self.compare()
 
     def compare(self) -> None:
-        """Compare what the voters told last. Raises StorageBroken if most copies have another history."""
-        voters = self._ahead.electorate.voters
-        self.parted &= {*voters}
-        for peer in voters:
+        """Compare what the voters told last. Raises StorageBroken if most copies have another history.
+
+        One peer's word for that is not enough: it may rest on what others told before they were started anew.
+        """
+        electorate = self._ahead.electorate
+        self.parted &= {*electorate.voters}
+        for peer in electorate.voters:
             if peer in self._told:
                 self._compare_with(peer, self._told[peer])
+        others = [link.at for peer in self.parted if (link := self._told[peer].shared) and self._differs(link)]
+        if others and len(self.parted) >= electorate.majority:
+            raise StorageBroken(f"most copies gave other answers than this one, up to command {min(others)}", HINT)
 
     def _compare_with(self, peer: ReplicaId, told: History) -> None:
-        if told.shared and self._link(told.shared.at) not in (None, told.shared):
-            raise StorageBroken(f"most copies gave other answers than this one, up to command {told.shared.at}", HINT)
-        ours = self._link(told.latest.at)
-        if ours == told.latest:
+        if self._link(told.latest.at) == told.latest:
             self._equal_until[peer] = told.latest.at
             self.parted.discard(peer)
-        elif ours is not None and peer not in self.parted:
-            log.error("a copy gave other answers than this one", peer=peer, until=ours.at)
+        elif peer not in self.parted and any(map(self._differs, filter(None, (told.latest, told.shared)))):
+            log.error("a copy gave other answers than this one", peer=peer, until=told.latest.at)
             self._equal_until.pop(peer, None)
             self.parted.add(peer)
+
+    def _differs(self, link: Link) -> bool:
+        return self._link(link.at) not in (None, link)
 
     def _shared(self, latest: Link) -> Link | None:
         """Return the last link that a majority has."""
