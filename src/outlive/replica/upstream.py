@@ -160,8 +160,7 @@ class Connection(asyncio.Protocol):
         try:
             outcome = self._parser.feed(data)
             while outcome is not None:
-                if outcome.status >= 400 and not self._parser.keep_alive and len(self._calls) > 1:
-                    # A server that reads ahead refuses what it can't parse at once, before earlier answers (uvicorn).
+                if not self._parser.keep_alive and self._may_be_early(outcome):
                     self._fail(CallFailed(Fate.LOST, "a refusal that ends the connection may be of a later call"))
                     return
                 self.moved_at = self._loop.time()
@@ -178,6 +177,10 @@ class Connection(asyncio.Protocol):
                 self._acknowledge()
         except BadResponse as error:
             self._fail(CallFailed(Fate.MALFORMED if self._answering else Fate.LOST, str(error)))
+
+    def _may_be_early(self, last: Outcome) -> bool:
+        """Say whether a last answer may be to a later call: uvicorn refuses at once what it can't parse."""
+        return last.status >= 400 and len(self._calls) > 1
 
     def _acknowledge(self) -> None:
         """Have the kernel acknowledge at once what came.
@@ -197,7 +200,7 @@ class Connection(asyncio.Protocol):
         except BadResponse as error:
             self._fail(CallFailed(Fate.BROKEN if self._answering else self._lost, str(error)))
             return
-        if outcome is not None and self._calls:
+        if outcome is not None and self._calls and not self._may_be_early(outcome):
             # An answer that ends with its connection looks whole if the service died in the middle of it.
             # A refusal may end by a reset, as chance has it: the service has not read all of the body (Node).
             broken = (exc is not None and outcome.status < 400) or self._is_dying()
