@@ -185,3 +185,23 @@ async def test_nobody_waits_for_the_welcome_of_a_replica_that_was_replaced(servi
     async with asyncio.timeout(limits.SERVICE_CONNECT_SECONDS_MAX / 2):
         assert await taking is None
     await until(service.writers[0].is_closing)
+
+
+@pytest.mark.parametrize(
+    ("first", "waits"), [(b"HTTP/1.1 200 OK\n", True), (b"HTTP/1.1 101 Go on\n", False), (b"+PONG\n", False)]
+)
+async def test_only_an_http_client_is_known_to_wait(service: Service, house: House, first: bytes, waits: bool) -> None:
+    """A pong, or an acknowledgement, gets no answer. Each drain would take as long as it may."""
+    house.behind = gate = Gate(service.address)
+    _, writer = await asyncio.open_connection(*house.address)
+    writer.write(first)
+    await gate.held.wait()
+    gate.release(gate.note())
+    writer.write(b"no whole line")
+    await until(lambda: gate.unanswered)
+    answered = asyncio.create_task(gate.answered())
+    await asyncio.sleep(0)
+    assert gate.held.is_set() != waits
+    writer.close()
+    gate.close()
+    await answered

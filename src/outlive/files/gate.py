@@ -29,6 +29,7 @@ BUSY_CLIENTS = 16
 BUSY_SECONDS = 0.005
 """While so many clients queue at the service, a round waits so long for more answers: each costs all replicas time."""
 _HEAD_OF_A_BODY = re.compile(rb"HTTP/1\.1 .*\ncontent-length: [1-9]", re.IGNORECASE | re.DOTALL)
+_UPGRADED = b"HTTP/1.1 101 "
 _FRAME = struct.Struct(">QI")
 """How far the log was, and how many bytes follow."""
 
@@ -166,8 +167,8 @@ class Gate(Passage):
         return mark
 
     async def answered(self) -> None:
-        """Return once all who wait now have got an answer, or its beginning."""
-        self._awaited = {*self.unanswered}
+        """Return once all who wait now have got an answer, or its beginning. Only HTTP tells that one is due."""
+        self._awaited = {client for client in self.unanswered if client.speaks_http is not False}
         while self._awaited & self.unanswered:
             await asyncio.sleep(limits.TICK_SECONDS)
         await asyncio.wait([self.settled()])
@@ -192,6 +193,8 @@ class Client(asyncio.Protocol):
         self.framed = False
         self.index: Index = 0
         """How far the log was when the last answer left the gate."""
+        self.speaks_http: bool | None = None
+        """By the first answer, and until an upgrade; None before that answer."""
         self._held_bytes = 0
         self._unread = False
         """The client does not read what it gets."""
@@ -258,6 +261,8 @@ class Client(asyncio.Protocol):
 
     def hold(self, data: bytes) -> None:
         """Count what is held back."""
+        if self.speaks_http is None or data.startswith(_UPGRADED):
+            self.speaks_http = data.startswith(b"HTTP/1.") and not data.startswith(_UPGRADED)
         self._held_bytes += len(data)
         self._regulate()
 
