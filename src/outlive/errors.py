@@ -60,6 +60,12 @@ class LogsDiffer(StorageBroken):
         super().__init__(what, hint)
 
 
+class TooEarly(Misuse):
+    """The clock is before a certificate's time. A later start may succeed: the machine may just have booted."""
+
+    exit_code = 1
+
+
 class NetworkRefused(Misuse):
     """An address can't be listened on or reached."""
 

@@ -11,6 +11,7 @@ from tests.ordering.cluster import until
 
 from outlive import limits
 from outlive.errors import IdentityRefused
+from outlive.types import ReplicaId
 
 
 @pytest.mark.parametrize("all_empty", [False, True])
@@ -30,6 +31,21 @@ async def test_an_empty_majority_waits_for_the_last_replica(
     assert await trio.ask("GET") == []
     await copy.executor.barrier()
     assert (copy.mirror.image.files / "readme").exists() != all_empty
+
+
+async def test_empty_replicas_wait_while_the_last_one_is_replaced(trio: Trio, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is removed first, and comes back as a learner. It may be the one that has the data."""
+    monkeypatch.setattr(limits, "REPROPOSE_SECONDS", 0.2)
+    (trio.home / "empty").mkdir()
+    trio.other_own = dict.fromkeys((ONE, TWO), trio.home / "empty")
+    await trio.start(ONE, TWO)
+    life = trio.lives[ONE]
+    for replica, address in ((THREE, None), (ReplicaId(4), "127.0.0.1:1")):
+        while await life.host.change(replica, address):
+            await asyncio.sleep(0.05)
+        for _ in range(10):
+            await asyncio.sleep(0.05)
+            assert not life.copy.mirror.reign.began
 
 
 async def test_a_replica_with_other_files_refuses_and_names_both_directories(trio: Trio) -> None:

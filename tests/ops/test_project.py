@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -11,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from outlive import limits
-from outlive.errors import Misuse
+from outlive.errors import Misuse, StorageBroken
 from outlive.ops.project import Project, moved
 from outlive.ops.rundir import RunDirectory
 
@@ -143,6 +144,13 @@ def test_a_home_is_copied_only_on_demand_and_the_root_never(project: Path, monke
     Project(project, large=True)
     with pytest.raises(Misuse, match=r"own directory$"):
         Project(Path("/"), large=True)
+
+
+def test_a_full_disk_is_no_misuse(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whoever ends for misuse is not started again, though there may be room by then."""
+    monkeypatch.setattr(shutil, "copy2", lambda source, to: Path("/dev/full").write_bytes(b"a"))
+    with pytest.raises(StorageBroken, match="No space left"):
+        Project(project, large=False).copy(project.parent / "copy")
 
 
 def test_what_can_not_be_read_is_named(project: Path) -> None:

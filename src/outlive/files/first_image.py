@@ -53,7 +53,9 @@ class FirstImage:
         """Whether there is an image, or this replica may give the first one."""
         if self._own is None or self._mirror.reign.last != NOTHING or self.source.digest:
             return True
-        return all(self._heard.get(voter) == EMPTY for voter in self._ordering.membership.voters)
+        membership = self._ordering.membership
+        replacing = len(membership.members) < len(membership.before)  # the server with the data may be about to rejoin
+        return not replacing and all(self._heard.get(member) == EMPTY for member in membership.members)
 
     @property
     def is_elsewhere(self) -> bool:

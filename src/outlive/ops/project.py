@@ -14,6 +14,7 @@ It refuses a working directory that is hardly a project: `/`, a home, and more t
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import os
 import re
@@ -26,7 +27,7 @@ from typing import NamedTuple
 from outlive import limits
 from outlive.config import PROJECT_FILE
 from outlive.durable import below, remove_tree
-from outlive.errors import Misuse
+from outlive.errors import Misuse, StorageBroken
 from outlive.ops.rundir import is_run_directory
 from outlive.replica.place import CACHE
 
@@ -222,7 +223,8 @@ def _inode(found: os.stat_result) -> Inode:
     return found.st_dev, found.st_ino
 
 
-def _unreadable(error: OSError) -> Misuse:
-    return Misuse(
-        f"the project can't be copied: {error.strerror} - {error.filename}", "see who may read it, or move it"
-    )
+def _unreadable(error: OSError) -> Misuse | StorageBroken:
+    what = f"the project can't be copied: {error.strerror} - {error.filename}"
+    if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EIO):  # that may pass, and no misuse is started again
+        return StorageBroken(what, "make room on that disk, or see whether it fails")
+    return Misuse(what, "see who may read it, or move it")

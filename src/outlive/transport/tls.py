@@ -24,7 +24,7 @@ from urllib.parse import quote
 
 import structlog
 
-from outlive.errors import Misuse
+from outlive.errors import Misuse, TooEarly
 from outlive.types import ReplicaId
 
 log = structlog.get_logger(room="transport")
@@ -132,8 +132,10 @@ def _contexts(files: TlsFiles) -> tuple[ssl.SSLContext, ssl.SSLContext, float]:
     try:
         own = _shake_hands(server, client)
     except ssl.SSLError as error:
-        hint = f"check the clock, which says {_date(time.time())}" if "not yet valid" in str(error) else _RENEW
-        raise Misuse(f"{handshake_fault(error)} - {files.cert}, authority {files.ca}", hint) from error
+        what = f"{handshake_fault(error)} - {files.cert}, authority {files.ca}"
+        if "not yet valid" in str(error):
+            raise TooEarly(what, f"check the clock, which says {_date(time.time())}") from error
+        raise Misuse(what, _RENEW) from error
     return server, client, float(ssl.cert_time_to_seconds(cast("str", own["notAfter"])))
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from tests.e2e.harness import Client, eventually
-from tests.e2e.writer import INCREMENT, read
+from tests.e2e.writer import INCREMENT, Writer, read
 from tests.free_ports import free_port
 from tests.ops.conftest import Outlive
 
@@ -133,6 +133,27 @@ def test_who_is_refused_is_told_why(hosts: Hosts, outlive: Outlive, monkeypatch:
     monkeypatch.setenv("OUTLIVE_CONSENSUS", "raft")
     hosts.start(3)
     hosts.says(3, "the cluster orders by paxos")
+
+
+@pytest.mark.slow
+def test_a_founder_that_missed_all_requests_takes_no_other_version_or_address(home: Path) -> None:
+    hosts = Hosts(home)
+    try:
+        hosts.start(1, 2, 3)
+        assert read(hosts.url(3)).value == 0
+        hosts.kill(3)
+        with Writer(hosts.url(1)) as writer:
+            writer.goes_on()
+        hosts.start(3, VERSION="2")
+        hosts.says(3, "may have been asked something")
+        hosts.kill(3)
+        hosts.start(3, NAME=f"{hosts.net}.4", HOSTS=f"{hosts.net}.4")
+        hosts.says(3, f"error: this disk is of r3 at {hosts.net}.3")
+        hosts.kill(3)
+        hosts.start(3)
+        writer.assert_counted(read(hosts.url(3)).value)
+    finally:
+        hosts.kill(*hosts.processes)
 
 
 @pytest.mark.slow

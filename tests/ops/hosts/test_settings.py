@@ -9,14 +9,15 @@ import pytest
 from outlive.config import HostConfig, RunConfig
 from outlive.errors import IdentityRefused
 from outlive.ops.hosts import seat
-from outlive.ops.hosts.settings import lay_out
+from outlive.ops.hosts.settings import lay_out, record
 from outlive.storage.identity import MARKER_NAME
 
 
 def start(home: Path, command: str, files: str = "", *, keep_log: bool = False) -> None:
     (home / "host" / "data").mkdir(parents=True, exist_ok=True)
     run = RunConfig(command=[command], files=files, data_dir=str(home / "host"), host=HostConfig(keep_log=keep_log))
-    lay_out(run, seat.Seat("bank", "token", "bank-1", replica=4))
+    _, served = lay_out(run, seat.Seat("bank", "token", "bank-1", replica=4))
+    record(served, home / "host" / "data")
     (home / "host" / "data" / MARKER_NAME).touch()
 
 

@@ -46,6 +46,19 @@ def was_removed(seat: Seat, rows: Sequence[Row]) -> bool:
     return any(seat.replica <= view["last_id"] and str(seat.replica) not in _addresses(view) for view in views)
 
 
+def refuse_used(rules: str, rows: Sequence[Row]) -> None:
+    """Raise Misuse unless a majority shows that nothing was asked under other `rules`.
+
+    A founder with an empty log may have been away: it would execute the others' requests by its own rules.
+    """
+    seated = [row for row in rows if "seat" in row and row["seat"]["replica"]]
+    if any(row["rules"] != rules and (row.get("applied", 1) or row.get("lag", 1)) for row in seated):
+        hint = f"give this host the same; if its version answers old requests alike, {KEEP_LOG}"
+        raise Misuse("the cluster runs another version of the service, and may have been asked something", hint)
+    if 2 * len(seated) <= len(rows):
+        raise Misuse("the service has changed here, and too few hosts tell whether it was used", "start the others")
+
+
 def _refuse_strangers(seat: Seat, me: str, rows: Sequence[Row]) -> None:
     seats = {row["host"]: Seat(**row["seat"]) for row in rows if "seat" in row}
     if me not in seats or seats[me].token != seat.token:  # or it would remove a living member as its own former life

@@ -103,8 +103,11 @@ class Host:
             self._give_up_seat()
         while not self._seat.replica:
             await self._try_to_join()
+        if not self._run.host.keep_log and settings.has_changed(self._served, self._data):
+            await self._wait_until_unused()
         config = settings.sidecar_config(self._run, self._layout, self._seat, self._served)
         with _on_disk(self._data):
+            settings.record(self._served, self._data)
             replace_file(self._data.with_name("sidecar.toml"), dump(config).encode(), 0o600)  # for `members rescue`
         return config
 
@@ -116,14 +119,24 @@ class Host:
             if self._pods is not None and seat.replica == 1:  # it is about to found the cluster
                 await self._pods.refuse_resting_claims(len(seat.founders))
         except OutliveError as error:
-            if error.what != self._waits_for:
-                log.info("waits to join", why=error.what, hint=error.hint)
-            self._waits_for = error.what
-            await asyncio.sleep(JOIN_PAUSE_SECONDS)
+            await self._wait(error)
             return
         with _on_disk(self._data):
             self._seat = seat.save(self._data)
         log.info("joined", cluster=seat.cluster, member=f"r{seat.replica}")
+
+    async def _wait_until_unused(self) -> None:
+        while True:
+            try:
+                return joining.refuse_used(self._served.rules, await self._others.rows(self._names()))
+            except OutliveError as error:
+                await self._wait(error)
+
+    async def _wait(self, error: OutliveError) -> None:
+        if error.what != self._waits_for:
+            log.info("waits to join", why=error.what, hint=error.hint)
+        self._waits_for = error.what
+        await asyncio.sleep(JOIN_PAUSE_SECONDS)
 
     def _give_up_seat(self) -> None:
         """A pod that runs is wanted, so it joins again. A server was removed by its operator, and stays away."""

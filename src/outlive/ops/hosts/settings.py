@@ -14,12 +14,12 @@ from pathlib import Path
 
 import msgspec
 
-from outlive.addresses import is_loopback, join_address
+from outlive.addresses import is_loopback, join_address, split_address
 from outlive.config import RunConfig, SidecarConfig, TlsConfig, data_directory
 from outlive.durable import remove_tree, replace_file
 from outlive.errors import IdentityRefused, Misuse
 from outlive.ops import layout
-from outlive.ops.hosts.seat import FILE, Seat
+from outlive.ops.hosts.seat import FILE, REJOIN, Seat
 from outlive.ops.layout import Layout
 from outlive.ops.project import WORK, Project
 from outlive.ops.version import Stopped, Version, drop_place
@@ -80,7 +80,7 @@ def _refuse_shared_directory(run: RunConfig) -> None:
 
 
 def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
-    """Copy the project, as `outlive run` does. Raises Misuse, IdentityRefused and OSError."""
+    """Copy the project, as `outlive run` does. Raises Misuse, IdentityRefused, StorageBroken and OSError."""
     home, here, mounted = data_directory(run), Path.cwd(), run.host.mounted
     files = layout.files_directory(run)
     if mounted and not (os.path.isdir(mounted) and (home / WORK).is_dir() and (home / WORK).samefile(mounted)):
@@ -98,9 +98,8 @@ def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
 
 
 def _admit(run: RunConfig, seat: Seat, now: Served, data: Path) -> None:
-    """Record what is served. Raises IdentityRefused if it would make something else of the log here."""
-    known = (data / MARKER_NAME).exists() and (data / VERSION).exists()
-    before = msgspec.json.decode((data / VERSION).read_bytes(), type=Served) if known else now
+    """Raise IdentityRefused if what is served would make something else of the log here."""
+    before = _recorded(data) or now
     if before.rules != now.rules and not _is_unused(run, seat, data):
         if bool(before.files) != bool(now.files):
             raise IdentityRefused(f"the log here is of the other way to replicate - {data}", "set files as before")
@@ -108,7 +107,21 @@ def _admit(run: RunConfig, seat: Seat, now: Served, data: Path) -> None:
             raise _changed(before, now, data)
     if before != now:
         drop_place(data.parent, data.with_name("project"))
-    replace_file(data / VERSION, msgspec.json.encode(now))
+
+
+def _recorded(data: Path) -> Served | None:
+    known = (data / MARKER_NAME).exists() and (data / VERSION).exists()
+    return msgspec.json.decode((data / VERSION).read_bytes(), type=Served) if known else None
+
+
+def has_changed(served: Served, data: Path) -> bool:
+    """Say whether this host has taken part under other rules."""
+    return (_recorded(data) or served).rules != served.rules
+
+
+def record(served: Served, data: Path) -> None:
+    """Have the disk know what is served from now on."""
+    replace_file(data / VERSION, msgspec.json.encode(served))
 
 
 def _is_unused(run: RunConfig, seat: Seat, data: Path) -> bool:
@@ -128,6 +141,10 @@ def _changed(before: Served, now: Served, data: Path) -> IdentityRefused:
 def sidecar_config(run: RunConfig, directories: Layout, seat: Seat, served: Served) -> SidecarConfig:
     """Return the settings of this host's sidecar."""
     host, founded = run.host, seat.token in seat.founders
+    known_as = split_address(seat.peers[str(seat.replica)])[0]
+    if known_as != host.name:  # the others would dial the old address for ever
+        what = f"this disk is of r{seat.replica} at {known_as}, not of {host.name} - {data_directory(run)}"
+        raise IdentityRefused(what, f"`outlive members remove r{seat.replica}`, then {REJOIN}")
     # Pods share an image. And a whole project can't be left empty on a server that comes later.
     own_is_shared = bool(host.stateful_set) or (directories.whole and not founded)
     return layout.sidecar_config(
