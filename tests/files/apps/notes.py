@@ -36,8 +36,9 @@ class Handler(BaseHTTPRequestHandler):
             time.sleep(0.01)
             if select.select([self.connection], [], [], 0)[0]:
                 return  # its client is gone, so nobody wants the answer
-        if self.path == "/slow":
-            time.sleep(2)
+        done_at = time.monotonic() + 2
+        while self.path == "/slow" and time.monotonic() < done_at:  # longer than a replica without clients stays
+            time.sleep(0.01)
         if self.path == "/half":  # of an answer that ends with its connection
             self.send_response(200)
             self.end_headers()
