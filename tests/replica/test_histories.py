@@ -82,6 +82,15 @@ async def test_one_peer_that_claims_a_majority_ends_nobody(three: Comparing) -> 
     three.views[ONE].histories.on_message(THREE, CODEC.encode(History(old, old)))
     three.views[ONE].histories.compare()
     assert three.parted[0] == {THREE}
+    await until(lambda: not three.views[ONE].histories.is_in_doubt())
+
+
+async def test_that_claim_puts_a_copy_in_doubt_that_has_no_majority_itself(three: Comparing) -> None:
+    await three.execute(1, b"a", b"other")
+    assert not three.views[ONE].histories.is_in_doubt()
+    other = Link(1, b"other")
+    three.views[ONE].histories.on_message(TWO, CODEC.encode(History(other, other)))
+    assert three.views[ONE].histories.is_in_doubt()
 
 
 async def test_one_that_is_behind_is_compared_where_it_stands(three: Comparing) -> None:

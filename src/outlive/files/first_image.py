@@ -29,6 +29,7 @@ log = structlog.get_logger(room="files")
 
 EMPTY, HAS_FILES = b"empty", b"has files"
 WAITS = "the directory is empty here: waits for a replica that has files, or until all have started"
+REMOVED = "if a member is removed meanwhile, add another, or restart this one with any file in the directory"
 
 
 class FirstImage:
@@ -73,7 +74,7 @@ class FirstImage:
         self.source = Source(self._me, str(self._own), await asyncio.to_thread(digest_of, self._own))
         self._heard[self._me] = HAS_FILES if self.source.digest else EMPTY
         if not self.may_lead:
-            log.info(WAITS, directory=self.source.path)
+            log.info(WAITS, directory=self.source.path, hint=REMOVED)
         while self._mirror.reign.last == NOTHING:
             self._channel.send(self._channel.peers(), self._heard[self._me])
             await asyncio.sleep(limits.TICK_SECONDS)

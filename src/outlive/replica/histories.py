@@ -103,9 +103,19 @@ class Histories:
         for peer in electorate.voters:
             if peer in self._told:
                 self._compare_with(peer, self._told[peer])
-        others = [link.at for peer in self.parted if (link := self._told[peer].shared) and self._differs(link)]
-        if others and len(self.parted) >= electorate.majority:
+        if len(self.parted) >= electorate.majority and (others := self._contradicted()):
             raise StorageBroken(f"most copies gave other answers than this one, up to command {min(others)}", HINT)
+
+    def is_in_doubt(self) -> bool:
+        """Say whether a peer has seen another history at a majority, and this replica has not seen its own at one."""
+        self.compare()
+        latest = self._link(self._agreement.confirmed)
+        shared = self._shared(latest) if latest else None
+        return any(shared is None or shared.at < index for index in self._contradicted())
+
+    def _contradicted(self) -> list[Index]:
+        """Return where peers have seen another history at a majority."""
+        return [link.at for peer in self.parted if (link := self._told[peer].shared) and self._differs(link)]
 
     def _compare_with(self, peer: ReplicaId, told: History) -> None:
         if self._link(told.latest.at) == told.latest:

@@ -217,7 +217,9 @@ class Recovery:
         while True:
             while not await self._is_level():
                 pass
-            self._majority.histories.compare()  # or a copy that has parted would serve for a moment after each start
+            if self._majority.histories.is_in_doubt():  # or a copy that has parted would serve after each start
+                await asyncio.sleep(limits.ANSWERS_BEAT_SECONDS)
+                continue
             self._pause, self._differed, self._differences = 0.0, Trouble(0, ""), 0
             self.why_rebuilt = ""
             self._believe_snapshots()

@@ -169,7 +169,9 @@ class Starter:
         """Have a `contract` service execute the log from its beginning. Raises RestoreFailed if it knows some of it."""
         await self._service.start_fresh(anew=True)
         if last := await self._told_index():
-            what = f"the service holds a command that the others do not, and still tells index {last} when started anew"
+            what = (
+                f"the service has to begin anew, since it may hold what the others do not, and still tells index {last}"
+            )
             raise RestoreFailed(f"{what}: have it keep its state in $OUTLIVE_STATE_DIR, or empty that yourself")
 
     async def _remember(self, snapshot: Snapshot | None) -> None:

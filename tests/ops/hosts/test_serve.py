@@ -136,7 +136,7 @@ def test_who_is_refused_is_told_why(hosts: Hosts, outlive: Outlive, monkeypatch:
 
 
 @pytest.mark.slow
-def test_a_founder_that_missed_all_requests_takes_no_other_version_or_address(home: Path) -> None:
+def test_a_founder_that_missed_all_requests_takes_no_other_version_and_names_a_new_address(home: Path) -> None:
     hosts = Hosts(home)
     try:
         hosts.start(1, 2, 3)
@@ -148,7 +148,7 @@ def test_a_founder_that_missed_all_requests_takes_no_other_version_or_address(ho
         hosts.says(3, "may have been asked something")
         hosts.kill(3)
         hosts.start(3, NAME=f"{hosts.net}.4", HOSTS=f"{hosts.net}.4")
-        hosts.says(3, f"error: this disk is of r3 at {hosts.net}.3")
+        hosts.says(3, "the others know this disk by another address")
         hosts.kill(3)
         hosts.start(3)
         writer.assert_counted(read(hosts.url(3)).value)

@@ -56,7 +56,8 @@ def refuse_used(rules: str, rows: Sequence[Row]) -> None:
         hint = f"give this host the same; if its version answers old requests alike, {KEEP_LOG}"
         raise Misuse("the cluster runs another version of the service, and may have been asked something", hint)
     if 2 * len(seated) <= len(rows):
-        raise Misuse("the service has changed here, and too few hosts tell whether it was used", "start the others")
+        what = "the service has changed here, and too few hosts tell whether it was used"
+        raise Misuse(what, f"start the others; if they are gone, {KEEP_LOG}")
 
 
 def _refuse_strangers(seat: Seat, me: str, rows: Sequence[Row]) -> None:

@@ -37,6 +37,7 @@ from outlive.types import ReplicaId
 
 log = structlog.get_logger(room="hosts")
 
+MOVED = f"give it that address back; or, if a majority runs elsewhere, `outlive members remove` it, {seats.REJOIN}"
 JOIN_PAUSE_SECONDS = 0.5
 FIRST_CHECK_SECONDS, CHECK_SECONDS = 3.0, 60.0
 
@@ -105,6 +106,11 @@ class Host:
             await self._try_to_join()
         if not self._run.host.keep_log and settings.has_changed(self._served, self._data):
             await self._wait_until_unused()
+        known_as = split_address(self._seat.peers[str(self._seat.replica)])[0]
+        if known_as != self._run.host.name:
+            log.error(
+                "the others know this disk by another address", member=self._seat.replica, at=known_as, hint=MOVED
+            )
         config = settings.sidecar_config(self._run, self._layout, self._seat, self._served)
         with _on_disk(self._data):
             settings.record(self._served, self._data)

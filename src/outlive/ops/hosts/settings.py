@@ -14,12 +14,12 @@ from pathlib import Path
 
 import msgspec
 
-from outlive.addresses import is_loopback, join_address, split_address
+from outlive.addresses import is_loopback, join_address
 from outlive.config import RunConfig, SidecarConfig, TlsConfig, data_directory
 from outlive.durable import remove_tree, replace_file
 from outlive.errors import IdentityRefused, Misuse
 from outlive.ops import layout
-from outlive.ops.hosts.seat import FILE, REJOIN, Seat
+from outlive.ops.hosts.seat import FILE, Seat
 from outlive.ops.layout import Layout
 from outlive.ops.project import WORK, Project
 from outlive.ops.version import Stopped, Version, drop_place
@@ -141,10 +141,6 @@ def _changed(before: Served, now: Served, data: Path) -> IdentityRefused:
 def sidecar_config(run: RunConfig, directories: Layout, seat: Seat, served: Served) -> SidecarConfig:
     """Return the settings of this host's sidecar."""
     host, founded = run.host, seat.token in seat.founders
-    known_as = split_address(seat.peers[str(seat.replica)])[0]
-    if known_as != host.name:  # the others would dial the old address for ever
-        what = f"this disk is of r{seat.replica} at {known_as}, not of {host.name} - {data_directory(run)}"
-        raise IdentityRefused(what, f"`outlive members remove r{seat.replica}`, then {REJOIN}")
     # Pods share an image. And a whole project can't be left empty on a server that comes later.
     own_is_shared = bool(host.stateful_set) or (directories.whole and not founded)
     return layout.sidecar_config(
