@@ -109,7 +109,9 @@ def test_a_service_that_refuses_its_snapshot_keeps_its_log_and_starts_from_it(cl
     noted.cluster.kill_everything()
     noted.cluster = clusters.start((*NOTES, *STRICT), *SNAPSHOTS)
     assert noted.are_all_there()
-    assert all("413" in one["log_kept_why"] for one in statuses(noted.cluster)), "a real restore has failed"
+    found = statuses(noted.cluster)
+    assert all(one["log_kept"] for one in found), "a real restore has failed"
+    assert all("413" in one["log_kept_why"] for one in found)
     noted.cluster.stop()
     deployed = Cluster((*NOTES, *STRICT, "--ids"), noted.cluster.directory, *SNAPSHOTS)
     clusters.started.append(deployed)

@@ -78,7 +78,8 @@ async def test_a_route_may_order_what_is_called_safe(door: Door) -> None:
 
 @pytest.mark.parametrize(("named", "reads"), [(b"delete", 0), (b"GET", 1)])
 async def test_a_get_that_a_field_makes_a_write_is_refused(door: Door, named: bytes, reads: int) -> None:
-    await ask(door, b"GET /a", b"X-HTTP-Method-Override: GET", b"X-Method-Override: " + named)
+    answer = await ask(door, b"GET /a", b"X-HTTP-Method-Override: GET", b"X-Method-Override: " + named)
+    assert answer.status == (200 if reads else 400)
     await ask(door, b"POST /a", b"X-HTTP-Method-Override: GET")
     assert (len(door.replica.submitted), len(door.replica.reads)) == (1, reads)
 

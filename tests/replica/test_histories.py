@@ -80,9 +80,8 @@ async def test_one_peer_that_claims_a_majority_ends_nobody(three: Comparing) -> 
     await three.execute(1, b"a", b"a")
     old = Link(1, b"old")
     three.views[ONE].histories.on_message(THREE, CODEC.encode(History(old, old)))
-    three.views[ONE].histories.compare()
-    assert three.parted[0] == {THREE}
     await until(lambda: not three.views[ONE].histories.is_in_doubt())
+    assert three.parted[0] == {THREE}
 
 
 async def test_that_claim_puts_a_copy_in_doubt_that_has_no_majority_itself(three: Comparing) -> None:

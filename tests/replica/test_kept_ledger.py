@@ -134,6 +134,14 @@ def test_after_a_clean_end_the_machine_may_be_restarted(file: Path, monkeypatch:
     assert opened(file).forgotten_until is None
 
 
+def test_what_an_earlier_life_left_is_in_the_file_that_replaces_it(file: Path) -> None:
+    first = opened(file, first_life=True)
+    first.put(1, digests(1))
+    first.settle(1)
+    opened(file).keep(1)
+    assert held(opened(file)) == (1, digests(1))
+
+
 def test_the_file_is_never_replaced_by_one_that_the_disk_lacks(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A power cut would take all answers then, not just the last ones."""
     synced: list[int] = []

@@ -46,13 +46,13 @@ async def test_answers_that_come_together_are_matched_in_order(service: TinyServ
     assert service.connections == 1
 
 
-@pytest.mark.parametrize("length", [b"Content-Length: 0\r\n", b""])
+@pytest.mark.parametrize(("length", "fate"), [(b"Content-Length: 0\r\n", Fate.LOST), (b"", Fate.CUT_OFF)])
 async def test_a_refusal_that_ends_the_connection_is_not_taken_for_the_first_answer(
-    service: TinyService, connect: Connect, length: bytes
+    service: TinyService, connect: Connect, length: bytes, fate: Fate
 ) -> None:
     """So uvicorn refuses a method that it does not know, while it has not answered the calls before."""
     service.answer = raw(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n%b\r\n" % length, close=True)
-    assert (await Pipeline(connect(service, depth=4)).answered())[0][1] in (Fate.LOST, Fate.CUT_OFF)
+    assert (await Pipeline(connect(service, depth=4)).answered())[0] == (b"a", fate)
 
 
 async def test_no_more_calls_are_on_a_connection_than_its_depth(service: TinyService, connect: Connect) -> None:

@@ -86,14 +86,14 @@ class Histories:
             log.warning("message refused", sender=sender, why=str(error))
 
     async def run(self, channel: PeerChannel) -> None:
-        """Compare and tell for ever; ends by being cancelled, or as `compare` does."""
+        """Compare and tell for ever; ends by being cancelled, or as `_compare` does."""
         while True:
             await asyncio.sleep(limits.ANSWERS_BEAT_SECONDS)
             if latest := self._link(self._agreement.confirmed):
                 channel.send(channel.peers(), CODEC.encode(History(latest, self._shared(latest))))
-            self.compare()
+            self._compare()
 
-    def compare(self) -> None:
+    def _compare(self) -> None:
         """Compare what the voters told last. Raises StorageBroken if most copies have another history.
 
         One peer's word for that is not enough: it may rest on what others told before they were started anew.
@@ -107,8 +107,11 @@ class Histories:
             raise StorageBroken(f"most copies gave other answers than this one, up to command {min(others)}", HINT)
 
     def is_in_doubt(self) -> bool:
-        """Say whether a peer has seen another history at a majority, and this replica has not seen its own at one."""
-        self.compare()
+        """Say whether a peer has seen another history at a majority, and this replica has not seen its own at one.
+
+        Raises as `_compare` does.
+        """
+        self._compare()
         latest = self._link(self._agreement.confirmed)
         shared = self._shared(latest) if latest else None
         return any(shared is None or shared.at < index for index in self._contradicted())
