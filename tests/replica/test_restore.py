@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from tests.replica.copies import Copy, Keeper, Mesh, bodies
-from tests.replica.parts import ALONE, MemoryOrdering, Request, agreeing, batch_of, command, free_address, until
+from tests.replica.parts import ALONE, MemoryOrdering, Request, agreeing, batch_of, command, free_address, http, until
 from tests.storage.made import CLUSTER, made
 
 from outlive import limits
@@ -231,23 +231,31 @@ async def test_a_contract_service_behind_the_log_gets_the_snapshot(contract: Cop
 
 
 async def test_a_contract_service_is_not_believed_after_a_restore_that_broke_off(contract: Copy) -> None:
-    """It has imported a part, and tells index 0. The log must not be executed on top of that."""
+    """It has imported a part, and tells index 0. The log must not be executed on top of that.
+
+    Its answers say nothing of its state, or comparing them would find the fault as well.
+    """
     keeper = contract.keeper
-    contract.run()
-    contract.deliver(*range(1, 16))
-    await contract.has_snapshot(10)
-    await contract.ready(15)
 
     def empty() -> None:
         keeper.kept, keeper.last_index = [], 0
 
     async def import_half(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("POST"):
+            keeper.kept.append(request.body)
+            keeper.last_index = int(request.fields["log-index"])
+            writer.write(http(b"ok"))
+            return
         if request.line.startswith("PUT"):
             keeper.kept, keeper.refuse_put = bodies(1, 4), 1
         await keeper.serve(request, writer)
 
-    empty()
     keeper.answer, contract.process.forget = import_half, empty
+    contract.run()
+    contract.deliver(*range(1, 16))
+    await contract.has_snapshot(10)
+    await contract.ready(15)
+    empty()
     await contract.process.kill()
     await until(lambda: keeper.puts)
     await contract.ready(15)
