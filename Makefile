@@ -85,10 +85,14 @@ torture: $(INSTALLED) ## hurt real clusters for an hour: kills, kill points, fli
 	@.ci/ensure node nft strace ip
 	$(BIN)/python -m tests.faults.torture
 
-bench: $(INSTALLED) ## measure against bare services, by requests and by files; results go to bench/results
+bench: $(INSTALLED) ## measure against bare services, by requests and by files; results go to bench/results (AGAINST=COMMIT: against that)
 	@.ci/ensure wrk nginx
+ifdef AGAINST
+	$(BIN)/python -m bench.versions $(AGAINST)
+else
 	$(BIN)/python -m bench.run $(BENCH)
 	$(BIN)/python -m bench.files
+endif
 
 lock: ## pin anew what pyproject.toml allows
 	@.ci/ensure python

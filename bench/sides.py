@@ -171,14 +171,14 @@ def run_options(options: argparse.Namespace) -> tuple[str, ...]:
 
 @contextmanager
 def cluster(
-    command: Sequence[str], options: Iterable[str], directory: Path, project: Path | None = None
+    command: Sequence[str], options: Iterable[str], directory: Path, project: Path | None = None, **environment: str
 ) -> Iterator[Outlive]:
     ports = ("--port", "0", "--admin-port", "0", "--app-port", "0")
-    run = [sys.executable, "-m", "outlive", "run", "--replicas", str(REPLICAS), *ports]
     data = directory / "data"
+    run = [sys.executable, "-m", "outlive", "run", "--replicas", str(REPLICAS), *ports, "--data-dir", str(data)]
     with (
         (directory / "outlive.log").open("wb") as log,
-        process([*run, "--data-dir", str(data), *options, "--", *command], log.fileno(), project) as running,
+        process([*run, *options, "--", *command], log.fileno(), project, **environment) as running,
     ):
         wait_until(lambda: running.poll() is not None or (data / "run.json").exists(), "outlive run starts")
         if running.poll() is not None:
