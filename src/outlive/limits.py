@@ -305,7 +305,7 @@ STALL_SECONDS_MAX = 1.0
 """An event loop that did not turn for so long was paused or starved: others may have gone on without this replica."""
 
 LAG_MAX = 4096
-"""Index positions a replica may trail what it knows to be chosen and still be ready."""
+"""Index positions a replica may trail the agreed answers and still be ready."""
 
 BEHIND_SECONDS_MAX = 2.0
 """By so much may a copy's answers come later than the majority's: its clients wait for them."""

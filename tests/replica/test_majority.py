@@ -29,7 +29,7 @@ async def test_a_copy_in_the_minority_is_told_at_which_request_and_in_what(tmp_p
     (trouble,) = three.troubles[THREE]
     assert (trouble.at, trouble.why, trouble.body) == (1, "the body", b"1")
     assert trouble.request.startswith(b"POST / HTTP/1.1\r\n")
-    assert (trouble.differs, trouble.local) == (True, False)
+    assert (trouble.counts, trouble.local) == (True, False)
     assert not three.troubles[ONE] + three.troubles[TWO]
 
 
@@ -127,7 +127,7 @@ async def test_what_most_copies_can_not_repeat_they_are_not_held_to(tmp_path: Pa
     views = [three.start(me) for me in (ONE, TWO)]
     await until(lambda: all(view.agreement.agreed == 1 for view in views))
     three.answer(ONE, 1, b"now")
-    assert [(trouble.at, trouble.differs) for trouble in three.troubles[ONE]] == [(1, True)]
+    assert [(trouble.at, trouble.counts) for trouble in three.troubles[ONE]] == [(1, True)]
     for _ in range(2):
         for view in views:
             view.disown(1, b"GET / HTTP/1.1", "the body")

@@ -61,6 +61,32 @@ async def test_a_killed_service_comes_back_from_the_snapshot_and_the_log_behind_
     assert (copy.keeper.kept, copy.applier.digest, copy.applier.digest_complete) == (kept, digest, True)
 
 
+async def test_requests_that_end_the_service_are_not_blamed_on_its_snapshot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "REST_SECONDS", 0.01)
+    copy = Copy(1, tmp_path, Mesh(), depth=1)
+    last = 16 + limits.RESTORES_MAX
+    poison, kills = bodies(16, last), []
+
+    async def end_once_at_each(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body in poison:
+            poison.remove(request.body)
+            kills.append(asyncio.create_task(copy.process.kill()))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer = end_once_at_each
+    copy.run()
+    copy.deliver(*range(1, 16))
+    await copy.has_snapshot(10)
+    await copy.ready(15)
+    copy.deliver(*range(16, last + 1), together=last)
+    await copy.ready(last)
+    await copy.close()
+    assert copy.keeper.bodies() == bodies(11, last)
+
+
 async def test_a_snapshot_found_to_be_no_good_is_left_by_whoever_has_begun_with_it(copy: Copy) -> None:
     """The log says so, and a copy that was away reads that after it has chosen its snapshot."""
     copy.run()

@@ -105,7 +105,7 @@ async def test_copies_that_agree_go_on_and_who_differs_is_rebuilt(resumed: Three
         execute_anew(resumed, me, body)
     await until(lambda: resumed.troubles[THREE])
     (trouble,) = resumed.troubles[THREE]
-    assert (trouble.at, trouble.differs, trouble.request) == (4, True, b"")
+    assert (trouble.at, trouble.counts, trouble.request) == (4, True, b"")
     assert resumed.views[ONE].agreement.confirmed == resumed.views[TWO].agreement.confirmed == 4
     resumed.views[THREE].disown(4, b"", trouble.why)
     await until(lambda: all(view.rulings.halting for view in resumed.views.values()))

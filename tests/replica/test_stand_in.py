@@ -138,6 +138,43 @@ async def test_what_failed_at_living_copies_for_a_moment_is_left_out(drilled: Dr
     assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
 
 
+async def test_a_write_that_failed_twice_before_it_succeeded_is_left_out_twice(drilled: Drilled) -> None:
+    """Commands 10 to 12 are tries to add one note, of which there can't be two."""
+
+    async def add_once(request: Request, writer: asyncio.StreamWriter) -> None:
+        tries = (10, 11, 12)
+        if request.line.startswith("POST") and int(request.body) in tries and {*tries} & {*drilled.service.notes}:
+            writer.write(http(b"", 500))
+        else:
+            await drilled.service.serve(request, writer)
+
+    drilled.service.answer = add_once
+    sessions = SessionTable()
+    for index in (10, 11):
+        sessions.store(index, command(index), Outcome(500, b"", b"busy"))
+    drilled.sessions = list(sessions.dump())
+    assert await drilled.report([number for number in ALL if number not in (10, 11)]) == DrillReport("passed")
+
+
+@pytest.mark.parametrize(
+    ("failures", "result"), [([10], "passed"), ([11, 10], "passed"), (ALL[:START:-1], "failed"), ([10] * 9, "parted")]
+)
+async def test_only_a_lasting_failure_of_the_stand_in_stops_writes(
+    drilled: Drilled, failures: list[int], result: str
+) -> None:
+    """It fails one command in each replay, as long as there are `failures`."""
+
+    async def fail(request: Request, writer: asyncio.StreamWriter) -> None:
+        replay = sum(b"4" in life for life in drilled.process.lives[:-1])
+        if request.line.startswith("POST") and [int(request.body)] == failures[replay : replay + 1]:
+            writer.write(http(b"", 500))
+        else:
+            await drilled.service.serve(request, writer)
+
+    drilled.service.answer = fail
+    assert (await drilled.report(ALL)).result == result
+
+
 async def test_a_service_that_is_killed_once_goes_on(drilled: Drilled, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REST_SECONDS", 0.01)
     kills: list[asyncio.Task[None]] = []

@@ -479,8 +479,7 @@ class Agreement:
         if self._differs_at and difference.at >= self._differs_at:
             return
         self._differs_at = difference.at
-        if left_out := self._leaves_out(difference):
-            log.warning(LEFT_OUT, index=difference.at, hint="have the service change nothing in a request that fails")
+        left_out = self._decide_to_leave_out(difference)
         if (left_out or is_made_good(difference.agreed, difference.ours)) and self.executed < self.agreed:
             self._looking_on = difference, self.agreed
             self.on_wrong_past(difference.at)  # the sidecar may die before the rebuild
@@ -491,19 +490,20 @@ class Agreement:
         """See what else this copy does that had failed at most copies, so that one rebuild is enough for all of it."""
         if self._looking_on is not None:
             difference, last = self._looking_on
-            self._leaves_out(WrongAnswer(index, digest, self._ledger.get(index)))
+            self._decide_to_leave_out(WrongAnswer(index, digest, self._ledger.get(index)))
             if index >= last:
                 self._looking_on = None
                 self.on_minority(difference)
 
-    def _leaves_out(self, difference: WrongAnswer) -> bool:
-        """Say whether a command that was executed here will be left out, since it had failed at most copies."""
+    def _decide_to_leave_out(self, difference: WrongAnswer) -> bool:
+        """Have replays leave out a command that was executed here, if it had failed at most copies; say if they do."""
         index, ours, agreed = difference
         dealt_with = did_not_succeed(agreed) and any(first <= index <= last for first, last, _ in self._excused)
         if is_made_good(agreed, ours) and did_not_succeed(ours) and index not in self._refused:
             self._refused.add(index)
         elif is_made_good(agreed, ours) or (dealt_with and not alike(agreed, ours)):
             self._failed[index] = status_of(agreed)
+            log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
         return self._failed.get(index) == status_of(agreed)
 
     def _skip(self, index: Index) -> None:

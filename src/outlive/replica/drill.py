@@ -51,7 +51,7 @@ class Parted(NamedTuple):
     cause: str
     """The likely one."""
     equal_until: Index
-    """The last snapshot that a drill has proven to be the same everywhere."""
+    """The last snapshot that has passed a drill: the best there is to go back to."""
 
 
 class Stage(NamedTuple):

@@ -56,9 +56,9 @@ class Trouble(NamedTuple):
     why: str
     local: bool = False
     """The service failed or refused here where the others' did not: it may be starting, locked, or out of room."""
-    differs: bool = False
-    """The majority gave another answer. Else this copy holds a command that is set aside, or can't give its own earlier
-    answer again."""
+    counts: bool = False
+    """Towards giving this copy up: the majority gave another answer. Not so if this copy holds a command that is set
+    aside or will be left out, or can't give its own earlier answer again."""
     request: bytes = b""
     """The head of the request."""
     body: bytes = b""
@@ -127,7 +127,7 @@ class Majority:
         self._loop = asyncio.get_running_loop()
         self._stood_at = self._loop.time()
         """When the service was started, or its state was put in."""
-        self._serves = False
+        self.serves = False
         """Since then, it has answered a command with something else than 503."""
         self.believes_503 = False
         """It is known that the service does not load; else it may, as long as `_may_be_loading` says so."""
@@ -146,7 +146,7 @@ class Majority:
         for retrial in self.rulings.retrials.values():
             if retrial.at <= self.agreement.confirmed:
                 retrial.agree()
-        self._stood_at, self._serves = self._loop.time(), False
+        self._stood_at, self.serves = self._loop.time(), False
         self.rulings.reset(sessions)
         self.agreement.restart(index)
         self.ahead.restart(point, index, membership)
@@ -161,7 +161,7 @@ class Majority:
             self._open.append(Answered(index, command, outcome))
         for retrial in self.rulings.retrials.values():
             retrial.take(index, command, answer)
-        self._serves |= answer not in (SAID_503, NOT_EXECUTED)
+        self.serves |= answer not in (SAID_503, NOT_EXECUTED)
         if answer == SAID_503 and self._may_be_loading(index):
             self.agreement.disregard(index)
             self.on_rebuild(Trouble(index, "503 soon after the start", local=True))
@@ -177,7 +177,7 @@ class Majority:
         if self.believes_503 or self.agreement.said_503(index):
             return False
         is_young = self._loop.time() - self._stood_at < limits.WARM_UP_SECONDS
-        return (is_young and not self._serves) or self.agreement.may_have_forgotten(index)
+        return (is_young and not self.serves) or self.agreement.may_have_forgotten(index)
 
     def heed(self, index: Index) -> Verdict:
         """Return what comes of the note at `index`: for most nothing that is compared."""
@@ -206,12 +206,12 @@ class Majority:
         command = None if answered is None or not answered.command.method else answered.command
         request, body = (b"", b"") if command is None else (command.head, command.body)
         parts = {} if answered is None else self.digest_of.parts(answered.outcome)
-        differs = index <= self.agreement.agreed  # else it is only its own earlier answer that it can't give again
+        counts = index <= self.agreement.agreed  # else it is only its own earlier answer that it can't give again
         # What is left out in the end is no reason to give up.
-        differs &= not (is_made_good(agreed, ours) or self.agreement.left_out(index))
+        counts &= not (is_made_good(agreed, ours) or self.agreement.left_out(index))
         undone = agreed_status < 400 and status != agreed_status
         self.on_rebuild(
-            Trouble(index, differing_part(ours, agreed, parts), local, differs, request, body, undone, parts)
+            Trouble(index, differing_part(ours, agreed, parts), local, counts, request, body, undone, parts)
         )
 
     def disown(

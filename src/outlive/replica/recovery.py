@@ -2,9 +2,9 @@
 
 One cycle: get a service whose position is known (fresh, restored from a snapshot, or telling its own last index),
 replay the log to it from there, and be ready once it has applied a read barrier that was asked for meanwhile: what the
-cluster answered before is then in it. When the service dies, hangs, or a call's fate can't be told, or a peer's
-snapshot leads further than the log, the cycle begins again; there is no re-delivery into a service of which it is not
-known how far it got.
+cluster answered before is then in it (`_catch_up` has all conditions). When the service dies, hangs, or a call's fate
+can't be told, or a peer's snapshot leads further than the log, the cycle begins again; there is no re-delivery into a
+service of which it is not known how far it got.
 
 Readiness also ends while the copy lags too far behind, so that clients are not made to wait for it; the cluster does
 not wait.
@@ -81,7 +81,7 @@ class Recovery:
         self._loop = asyncio.get_running_loop()
         self._awake_at = self._loop.time()
         """When the event loop was last seen to turn; a gap means that the process was paused or starved."""
-        self._differs: asyncio.Queue[Trouble] = asyncio.Queue(maxsize=1)
+        self._troubles: asyncio.Queue[Trouble] = asyncio.Queue(maxsize=1)
         self._differed = Trouble(0, "")
         """The last time that this copy was found to differ from the majority, since it was ready."""
         self._differences = 0
@@ -167,8 +167,8 @@ class Recovery:
             if self.starter.overtaken.is_set() or self._ordering.base.slot > self._applier.point:
                 return  # the log begins later by now: only a snapshot leads on
             await asyncio.sleep(limits.BACKOFF_SECONDS_MIN)
-        while not self._differs.empty():
-            self._differs.get_nowait()  # it was about the service that is gone
+        while not self._troubles.empty():
+            self._troubles.get_nowait()  # it was about the service that is gone
         if self._mode == "contract" and self._majority.wrong_at:
             return  # but such a service has brought its state along
         if self._majority.agreement.differs:
@@ -181,7 +181,7 @@ class Recovery:
         catching_up = asyncio.create_task(self._catch_up())
         dying = asyncio.create_task(self._service.wait_ended())
         failing = asyncio.create_task(self._unbearable_failure())
-        differing = asyncio.create_task(self._differs.get())
+        differing = asyncio.create_task(self._troubles.get())
         overtaken = asyncio.create_task(self.starter.overtaken.wait())
         hanging = asyncio.create_task(self._hang())
         watching = asyncio.create_task(self._inquest.watch())
@@ -328,6 +328,8 @@ class Recovery:
             return
         first, last = self._applier.current_index, self._applier.last_sent
         self._applier.stop()
+        if self._majority.serves and first > self._majority.agreement.agreed:
+            self._believe_snapshots()  # or a few poisonous requests in a row would be blamed on the snapshot
         if self._mode == "contract":
             self.starter.in_question = first, last, cause, alone
         else:
@@ -341,15 +343,15 @@ class Recovery:
     def _on_difference(self, trouble: Trouble) -> None:
         if self._mode == "contract":
             self._majority.differs_since(trouble.at)
-        if self._differs.empty():
-            self._differs.put_nowait(trouble)
+        if self._troubles.empty():
+            self._troubles.put_nowait(trouble)
 
     def _judge_difference(self, trouble: Trouble) -> str:
         """Return why this copy is rebuilt; one that differs again after that can't be kept the same."""
         index, why = trouble.at, trouble.why
         before, loads = self._differed, trouble.local and self._pause < limits.LOADING_SECONDS_MAX
-        self._differed = trouble if trouble.differs else before
-        self._differences += trouble.differs and not loads
+        self._differed = trouble if trouble.counts else before
+        self._differences += trouble.counts and not loads
         often = self._differences >= DIFFERENCES_MAX and self._majority.rulings.halting is None
         if not self._pause:
             self._failing_since = self._loop.time()
@@ -357,7 +359,7 @@ class Recovery:
             failing = self._loop.time() - self._failing_since  # so that each start gets more than twice the time
             self._pause = min(max(failing, limits.BACKOFF_SECONDS_MIN), limits.LOADING_SECONDS_MAX)
             why += LOADING
-        elif trouble.differs and (index == before.at or often):
+        elif trouble.counts and (index == before.at or often):
             why = _moving_part(before, trouble) or why
             log.error("this copy can't be kept the same", index=index, differing=why)
             self._majority.disown(index, trouble.request, why, body=trouble.body, undone=trouble.undone)

@@ -47,6 +47,7 @@ from outlive.types import Base, Batch, Index, Membership, ReplicaId, Slot
 
 ALONE = ReplicaId(0)
 INCOMPLETE = "state that the snapshot leaves out, or copies that had parted before"
+REPLAYS_MAX = 8
 
 
 class DrillReport(msgspec.Struct, frozen=True):
@@ -261,18 +262,36 @@ async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequ
     if lost := stand_in.between(start, await stand_in.carry_on(start)):
         return not_taken_back(lost)
     misread = stand_in.misread
-    there = await stand_in.carry_on(start, log, end)
+    there, left_out = await _replayed(stand_in, start, end, log)
     parted = stand_in.between(there, end)
-    # The service may have failed some for a moment, and living copies do not make that good.
-    made_good = _failed(SessionTable.load(end.sessions())) - stand_in.failed if parted else None
-    if not parted or (made_good and not stand_in.between(await stand_in.carry_on(start, log, end, made_good), end)):
+    if not parted:
         misread = misread or stand_in.misread
         return not_taken_back(misread) if misread else DrillReport("passed")
     for state in (end, there):  # it may be the export that differs, which is no reason to refuse writes
         if lost := stand_in.between(state, await stand_in.carry_on(state)):
             return not_taken_back(lost)
-    by_chance = stand_in.between(there, await stand_in.carry_on(start, log, end))
+    by_chance = stand_in.between(there, await stand_in.carry_on(start, log, end, left_out))
     return DrillReport("parted", difference=by_chance or msgspec.structs.replace(parted, cause=INCOMPLETE))
+
+
+async def _replayed(
+    stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered]
+) -> tuple[Snapshot, frozenset[Index]]:
+    """Return the state that the log leads to, and which commands had to be left out for it.
+
+    A command may fail for a moment, at living copies or here. A living copy is rebuilt then, and so is the stand-in:
+    otherwise one locked file would stop all writes. Raises Misbehaviour if there is no end of that.
+    """
+    failed_there = _failed(SessionTable.load(end.sessions()))
+    left_out = failed_here = frozenset[Index]()
+    for _ in range(REPLAYS_MAX):
+        state = await stand_in.carry_on(start, log, end, left_out)
+        made_good = failed_there - stand_in.failed - left_out
+        failed_before, failed_here = failed_here, stand_in.failed - failed_there
+        if not (made_good or failed_here - failed_before) or not stand_in.between(state, end):
+            return state, left_out
+        left_out |= made_good
+    raise Misbehaviour(f"a second copy of the service fails other requests in each of {REPLAYS_MAX} replays")
 
 
 def _failed(sessions: SessionTable) -> frozenset[Index]:
