@@ -242,8 +242,8 @@ class HostConfig(Struct, frozen=True, forbid_unknown_fields=True):
     """Where the working copy is mounted for the service."""
     version: str = ""
     """Names the service's code where that is not in the working directory, as an image's tag does."""
-    keep_log: bool = False
-    """Let a changed service execute the old log."""
+    keep_log: str = ""
+    """Names the one changed service that may execute the old log. A switch would be left on, and let any do so."""
     stateful_set: str = ""
     """Its pods are the hosts."""
     lost_after: Seconds = 60.0

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import shutil
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -36,6 +37,17 @@ class Kube:
         (init := self.init(node)).kill()
         eventually(lambda: not init.is_running(), 30, f"{node} is gone")
         shutil.rmtree(self.state / node)
+
+    @contextmanager
+    def without_kubelet(self, node: str) -> Iterator[None]:
+        """Have a node fall silent towards Kubernetes, while its containers run on."""
+        (kubelet,) = (process for process in self.init(node).children(recursive=True) if process.name() == "kubelet")
+        kubelet.suspend()
+        try:
+            yield
+        finally:
+            kubelet.resume()
+        self(f"kubectl wait --for=condition=Ready node/{node} --timeout=120s")
 
     def story(self) -> str:
         """Return what tells why a test has failed."""

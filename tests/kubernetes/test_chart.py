@@ -16,6 +16,7 @@ from tests.kubernetes.harness import Kube, Release
 
 pytestmark = pytest.mark.timeout(900)
 
+LOST_AFTER = 8
 TASKS = "/api/collections/tasks/records"
 POCKETBASE = {
     "image": images.POCKETBASE,
@@ -93,6 +94,28 @@ def assert_no_second_cluster(release: Release) -> None:
     release.kubectl("scale statefulset k8shmir --replicas=1")
     eventually(lambda: release.pods().get("k8shmir-0", {}).get("status", {}).get("phase") == "Running", 120, "it runs")
     eventually(lambda: "data-k8shmir-1 may hold the data" in release.kubectl("logs k8shmir-0"), 120, "it waits")
+
+
+def test_a_bad_rollout_costs_no_member_and_a_dead_kubelet_does(kube: Kube) -> None:
+    release = Release(kube, "stuck", **COUNTER, lostAfter=LOST_AFTER)
+    members = {row["name"] for row in release.whole()}
+    total = send(release.url, (1,), 3)
+    release.helm("upgrade", resources={"requests": {"cpu": "1000"}})
+    eventually(lambda: "Unschedulable" in str(release.pods().get("stuck-2")), 60, "the last pod fits on no node")
+    until = time.monotonic() + 2 * LOST_AFTER
+    while time.monotonic() < until:
+        total += send(release.url, (1,), 3)
+    release.helm("upgrade")
+    assert {row["name"] for row in release.whole()} == members
+
+    node = release.node("stuck-2")
+    with kube.without_kubelet(node):
+        eventually(
+            lambda: release.pods().get("stuck-2", {}).get("spec", {}).get("nodeName", node) != node, 300, "it moves"
+        )
+        assert len({row["name"] for row in release.whole()} - members) == 1
+    assert read(release.url).value == total
+    release.uninstall()
 
 
 def titles(url: str) -> list[int]:

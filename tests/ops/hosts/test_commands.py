@@ -42,7 +42,6 @@ def test_wrong_input(outlive: Outlive, words: str, settings: str, said: str) -> 
 
 def test_a_later_server_knows_the_others_and_no_archive_has_the_authority(outlive: Outlive) -> None:
     assert outlive("machines", "init", "a=x", "b=y", "c=z", "--", "env", "A=1", "true").code == 0
-    assert "is there already" in outlive("machines", "init", "a=x", "--", "true").err
     with tarfile.open(outlive("machines", "update", "b=v", "d=w").out.split()[-1]) as archive:
         assert [Path(name).name for name in archive.getnames() if name.endswith(".key")] == ["replica.key"]
         file = archive.extractfile("etc/outlive/project/outlive.toml")
@@ -50,6 +49,21 @@ def test_a_later_server_knows_the_others_and_no_archive_has_the_authority(outliv
         settings = tomllib.load(file)
     assert settings["command"] == ["env", "A=1", "true"]
     assert (settings["host"]["name"], settings["host"]["hosts"]) == ("w", ["x", "v", "z", "w"])
+
+
+def test_a_second_init_fits_the_running_cluster_unless_it_is_another_project(
+    outlive: Outlive, home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    directory = Path(outlive("machines", "init", "a=x", "b=y", "--", "true").out.split()[0]).parent
+    authority = (directory / "ca.pem").read_bytes()
+    with tarfile.open(outlive("machines", "init", "a=x", "--", "false").out.strip()) as archive:
+        archive.extractall(home / "server", filter="data")
+    assert (home / "server/etc/outlive/project/tls/ca.pem").read_bytes() == authority
+    assert tomllib.loads((home / "server/etc/outlive/project/outlive.toml").read_text())["command"] == ["false"]
+    assert not [*directory.glob("b.*")]
+    (other := home / "other" / "project").mkdir(parents=True)
+    monkeypatch.chdir(other)
+    assert "give another --name" in outlive("machines", "init", "a=x", "--", "true").err
 
 
 def test_a_data_directory_with_other_files_is_left_alone(outlive: Outlive, home: Path) -> None:

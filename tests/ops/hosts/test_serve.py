@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import random
+import re
 import shutil
 import subprocess
 import sys
@@ -89,6 +90,7 @@ def test_a_host_that_lost_its_disk_gets_a_new_number_and_the_state(hosts: Hosts,
     eventually(lambda: outlive("doctor", "--admin", hosts.url(2, 1901)).code == 0, 30, "all is well")
     with Client(hosts.url(2, 1902)) as probes:
         assert [probes.ask("GET", path).status for path in ("/readyz", "/status", "/members")] == [200, 404, 404]
+        assert b"state: ready" in probes.ask("GET", "/readyz?verbose").body
 
 
 @pytest.mark.slow
@@ -121,8 +123,12 @@ def test_who_is_refused_is_told_why(hosts: Hosts, outlive: Outlive, monkeypatch:
     hosts.start(3, VERSION="2")
     hosts.says(3, "error: host.version changed")
     hosts.kill(3)
+    (name,) = re.findall(r"KEEP_LOG=(\w+)", (hosts.home / "3.log").read_text())
+    hosts.start(3, VERSION="2", KEEP_LOG=name)
+    assert read(hosts.url(3)).value == 1
+    hosts.kill(3)
     eventually(lambda: outlive("members", "remove", "r3", "--admin", hosts.url(1, 1901)).code == 0, 30, "it is removed")
-    hosts.start(3, VERSION="2", KEEP_LOG="true")
+    hosts.start(3, VERSION="3")
     hosts.says(3, "was removed from the cluster")
     assert hosts.processes[3].wait(30) == 3
     assert names(hosts, outlive) == ["r1", "r2"]

@@ -13,12 +13,28 @@ from outlive.ops.hosts.settings import lay_out, record
 from outlive.storage.identity import MARKER_NAME
 
 
-def start(home: Path, command: str, files: str = "", *, keep_log: bool = False) -> None:
+def start(home: Path, command: str, files: str = "", *, keep_log: str = "") -> None:
     (home / "host" / "data").mkdir(parents=True, exist_ok=True)
     run = RunConfig(command=[command], files=files, data_dir=str(home / "host"), host=HostConfig(keep_log=keep_log))
     _, served = lay_out(run, seat.Seat("bank", "token", "bank-1", replica=4))
     record(served, home / "host" / "data")
     (home / "host" / "data" / MARKER_NAME).touch()
+
+
+def as_told(home: Path, command: str) -> str:
+    """Start a changed service as its refusal says; return the setting."""
+    with pytest.raises(IdentityRefused) as refusal:
+        start(home, command)
+    keep_log = refusal.value.hint.partition("OUTLIVE_HOST_KEEP_LOG=")[2]
+    start(home, command, keep_log=keep_log)
+    return keep_log
+
+
+def test_a_setting_that_is_left_behind_lets_no_later_version_in(home: Path) -> None:
+    start(home, "one")
+    keep_log = as_told(home, "two")
+    with pytest.raises(IdentityRefused, match="could vanish"):
+        start(home, "three", keep_log=keep_log)
 
 
 def test_by_files_the_command_may_change_and_the_directory_may_not(home: Path) -> None:
@@ -28,7 +44,7 @@ def test_by_files_the_command_may_change_and_the_directory_may_not(home: Path) -
     with pytest.raises(IdentityRefused, match="the files of data/sql, not of data"):
         start(home, "two", "data")
     with pytest.raises(IdentityRefused, match="the other way"):
-        start(home, "two", keep_log=True)
+        start(home, "two")
 
 
 def test_a_new_version_does_not_run_in_the_old_ones_place(home: Path) -> None:
@@ -36,7 +52,7 @@ def test_a_new_version_does_not_run_in_the_old_ones_place(home: Path) -> None:
     (place := home / "host" / "place").mkdir()
     start(home, "one")
     assert place.exists()
-    start(home, "two", keep_log=True)
+    as_told(home, "two")
     assert not place.exists()
 
 
@@ -47,5 +63,5 @@ def test_a_service_that_wrote_in_its_old_place_is_rebuilt_whole(home: Path, has_
         (home / "host" / name).mkdir()
     if has_written:
         (home / "host" / "place" / "upload").touch()
-    start(home, "two", keep_log=True)
+    as_told(home, "two")
     assert (home / "host" / "app").exists() != has_written

@@ -63,6 +63,9 @@ def write(plan: Plan, directory: Path, new: Iterable[str]) -> list[Path]:
         tls.add_host(directory, label, [plan.hosts[label], *filter(None, [plan.address])])
     for label in plan.hosts:
         replace_file(directory / f"{label}.tar.gz", _pack(_files(plan, label, directory), plan.user), 0o600)
+    for label in load(directory).hosts.keys() - plan.hosts.keys() if (directory / PLAN).exists() else ():
+        for file in (directory / f"{label}.tar.gz", *TlsFiles.of(directory, label)[1:]):
+            file.unlink(missing_ok=True)
     replace_file(directory / PLAN, msgspec.json.encode(plan))
     return [directory / f"{label}.tar.gz" for label in plan.hosts]
 

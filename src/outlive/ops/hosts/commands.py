@@ -67,7 +67,10 @@ def init(
     directory: Directory = None,
     file: ProjectFile = None,
 ) -> None:
-    """Write one archive for each server. They need Outlive and this directory at the same paths as here."""
+    """Write one archive for each server. They need Outlive and this directory at the same paths as here.
+
+    Run it again to change the command, the settings or the servers: the new archives fit the running cluster.
+    """
     from outlive.ops import tls
     from outlive.ops.hosts import archives
 
@@ -88,7 +91,10 @@ def init(
         redirect=redirect,
     )
     directory = _directory(directory, name)
-    tls.init(directory, name, ())
+    if not (directory / archives.PLAN).exists():
+        tls.init(directory, name, ())
+    elif (owner := archives.load(directory).workdir) != plan.workdir:
+        raise Misuse(f"the cluster of {owner} has this name - {directory}", "give another --name")
     print(*archives.write(plan, directory, hosts), sep="\n")
     units = f"outlive-{name}" + f" outlive-{name}-address" * bool(address)
     url = f"https://{join_address(next(iter(hosts.values())), run.admin_port)}"

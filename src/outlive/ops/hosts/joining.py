@@ -19,14 +19,14 @@ from outlive.config import HostConfig
 from outlive.errors import Misuse
 from outlive.ops.hosts.others import NEW_SETTINGS, OTHER_CLUSTER, Others, Row
 from outlive.ops.hosts.seat import Seat
-from outlive.ops.hosts.settings import BY_FILES, KEEP_LOG
+from outlive.ops.hosts.settings import BY_FILES, how_to_accept, name_of
 
 
 async def try_to_join(seat: Seat, host: HostConfig, hosts: Sequence[str], others: Others) -> Seat:
     """Return the seat of a member. Raises OutliveError if it is too early; then it is safe to try again."""
     me, rows = host.name, await others.rows(hosts)
     _refuse_strangers(seat, me, rows)
-    seated = [row for row in rows if "seat" in row and row["seat"]["replica"]]
+    seated = _seated(rows)
     if not seated:
         return _found(seat, me, rows, others)
     _refuse_misfit(host, next(row for row in rows if row["host"] == me), seated)
@@ -51,13 +51,23 @@ def refuse_used(rules: str, rows: Sequence[Row]) -> None:
 
     A founder with an empty log may have been away: it would execute the others' requests by its own rules.
     """
-    seated = [row for row in rows if "seat" in row and row["seat"]["replica"]]
-    if any(row["rules"] != rules and (row.get("applied", 1) or row.get("lag", 1)) for row in seated):
-        hint = f"give this host the same; if its version answers old requests alike, {KEEP_LOG}"
+    seated = _seated(rows)
+    if any(row["rules"] != rules and _may_be_used(row) for row in seated):
+        hint = f"give this host the same; if its version answers old requests alike, {how_to_accept(rules)}"
         raise Misuse("the cluster runs another version of the service, and may have been asked something", hint)
     if 2 * len(seated) <= len(rows):
         what = "the service has changed here, and too few hosts tell whether it was used"
-        raise Misuse(what, f"start the others; if they are gone, {KEEP_LOG}")
+        raise Misuse(what, f"start the others; if they are gone, {how_to_accept(rules)}")
+
+
+def _seated(rows: Sequence[Row]) -> list[Row]:
+    """Return the hosts that answered, and have a replica's number."""
+    return [row for row in rows if "seat" in row and row["seat"]["replica"]]
+
+
+def _may_be_used(row: Row) -> bool:
+    """A host whose sidecar has not started yet can't tell."""
+    return "applied" not in row or bool(row["applied"] or row["lag"])
 
 
 def _refuse_strangers(seat: Seat, me: str, rows: Sequence[Row]) -> None:
@@ -73,9 +83,9 @@ def _refuse_strangers(seat: Seat, me: str, rows: Sequence[Row]) -> None:
 def _refuse_misfit(host: HostConfig, own: Row, seated: Sequence[Row]) -> None:
     theirs = {row["rules"] for row in seated}
     by_files = any(rules.startswith(BY_FILES) for rules in (own["rules"], *theirs))
-    if own["rules"] not in theirs and (by_files or not host.keep_log):
+    if own["rules"] not in theirs and (by_files or host.keep_log != name_of(own["rules"])):
         what = "the cluster runs another version of the service, or replicates other files"
-        other_way = "" if by_files else f"; if its version answers old requests alike, {KEEP_LOG}"
+        other_way = "" if by_files else f"; if its version answers old requests alike, {how_to_accept(own['rules'])}"
         raise Misuse(what, f"give this host the same{other_way}")
     for row in seated:
         if (consensus := row.get("consensus", own["consensus"])) != own["consensus"]:

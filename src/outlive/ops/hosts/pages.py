@@ -81,7 +81,7 @@ class Probes:
 
     def handle(self, request: Request, respond: Respond) -> None:
         """Answer one request."""
-        if request.target in PUBLIC:
+        if request.target.partition(b"?")[0] in PUBLIC:
             self._pages.handle(request, respond)
         elif request.target in (b"/leader", b"/leader?wait"):
             self._leader(respond, LEADER_TICKS if request.target.endswith(b"wait") else 0)

@@ -12,7 +12,6 @@ from outlive.errors import IdentityRefused, StorageBroken
 from outlive.storage.identity import MARKER_NAME, claimed_epoch
 
 FILE = "seat.json"
-REJOIN = "empty this host's data directory, and it joins as a new member"
 
 
 class Seat(msgspec.Struct, frozen=True):
@@ -45,6 +44,11 @@ class Seat(msgspec.Struct, frozen=True):
         return self
 
 
+def how_to_rejoin(data: Path) -> str:
+    """Return a hint. It names the directory, for the user's own is often called `data` too."""
+    return f"empty {data.parent}, and this host joins as a new member"
+
+
 def load(data: Path, name: str) -> Seat:
     """Return the seat in a data directory; an empty one gets a token. Raises Broken, and OSError."""
     has_log = (data / MARKER_NAME).exists()
@@ -53,7 +57,7 @@ def load(data: Path, name: str) -> Seat:
     try:
         seat = msgspec.json.decode((data / FILE).read_bytes(), type=Seat)
     except (FileNotFoundError, msgspec.MsgspecError) as error:
-        raise StorageBroken(f"missing or damaged - {data / FILE}", REJOIN) from error
+        raise StorageBroken(f"missing or damaged - {data / FILE}", how_to_rejoin(data)) from error
     if seat.name != name:
         raise IdentityRefused(f"belongs to cluster {seat.name}, not to {name} - {data}", "give each its own data_dir")
     return msgspec.structs.replace(seat, epoch=claimed_epoch(data)) if has_log else seat  # a rescue raises the epoch

@@ -37,7 +37,7 @@ from outlive.types import ReplicaId
 
 log = structlog.get_logger(room="hosts")
 
-MOVED = f"give it that address back; or, if a majority runs elsewhere, `outlive members remove` it, {seats.REJOIN}"
+MOVED = "give it that address back; or, if a majority runs elsewhere, `outlive members remove` it, "
 JOIN_PAUSE_SECONDS = 0.5
 FIRST_CHECK_SECONDS, CHECK_SECONDS = 3.0, 60.0
 
@@ -62,12 +62,12 @@ class Host:
         self._sidecar: Sidecar | None = None
         self._waits_for = ""
         self._pages = Pages(self._status, self._checks, self._gather)
-        self._prepare()
+        with _on_disk(self._data):
+            drop_ballast(self._data)
+            self._seat = seats.load(self._data, run.host.cluster)
 
     def _prepare(self) -> None:
         with _on_disk(self._data):
-            drop_ballast(self._data)
-            self._seat = seats.load(self._data, self._run.host.cluster)
             if not self._seat.replica:
                 self._put_aside("app", "place")  # a `contract` service would be believed, with another history
             self._layout, self._served = settings.lay_out(self._run, self._seat)
@@ -76,6 +76,9 @@ class Host:
 
     async def live(self) -> int:
         """Join if need be, and serve."""
+        if self._seat.replica and joining.was_removed(self._seat, await self._others.rows(self._names())):
+            self._give_up_seat()  # first: a log that is given up must not refuse a newer version of the service
+        self._prepare()
         await self._listen()
         watching, joined = asyncio.create_task(self._watch()), asyncio.create_task(self._take_seat())
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -100,17 +103,15 @@ class Host:
     # --- the seat ----------------------------------------------------------------------------------------------------
 
     async def _take_seat(self) -> SidecarConfig:
-        if self._seat.replica and joining.was_removed(self._seat, await self._others.rows(self._names())):
-            self._give_up_seat()
         while not self._seat.replica:
             await self._try_to_join()
-        if not self._run.host.keep_log and settings.has_changed(self._served, self._data):
+        accepted = self._run.host.keep_log == settings.name_of(self._served.rules)
+        if not accepted and settings.has_changed(self._served, self._data):
             await self._wait_until_unused()
         known_as = split_address(self._seat.peers[str(self._seat.replica)])[0]
         if known_as != self._run.host.name:
-            log.error(
-                "the others know this disk by another address", member=self._seat.replica, at=known_as, hint=MOVED
-            )
+            hint = MOVED + seats.how_to_rejoin(self._data)
+            log.error("the others know this disk by another address", member=self._seat.replica, at=known_as, hint=hint)
         config = settings.sidecar_config(self._run, self._layout, self._seat, self._served)
         with _on_disk(self._data):
             settings.record(self._served, self._data)
@@ -148,11 +149,11 @@ class Host:
         """A pod that runs is wanted, so it joins again. A server was removed by its operator, and stays away."""
         what = f"r{self._seat.replica} was removed from the cluster"
         if self._pods is None:
-            raise IdentityRefused(f"{what} - {self._data}", seats.REJOIN)
+            raise IdentityRefused(f"{what} - {self._data}", seats.how_to_rejoin(self._data))
         log.warning("joins again as a new member", why=what)
         with _on_disk(self._data):
             self._put_aside("data")
-        self._prepare()
+            self._seat = seats.load(self._data, self._run.host.cluster)
 
     def _put_aside(self, *names: str) -> None:
         aside = self._data.with_name(REMOVED)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import glob
 import os
+from hashlib import blake2b
 from pathlib import Path
 
 import msgspec
@@ -30,7 +31,6 @@ from outlive.types import ReplicaId
 REMOVED = "removed"
 DIRECTORIES = ("data", "project", "place", "app", WORK, REMOVED)
 VERSION = "version.json"
-KEEP_LOG = "set OUTLIVE_HOST_KEEP_LOG=true for one start"
 BY_FILES = "files at "
 
 
@@ -45,6 +45,16 @@ class Served(msgspec.Struct, frozen=True):
     def rules(self) -> str:
         """Equal at two hosts if they make the same of the log."""
         return BY_FILES + self.files if self.files else self.version.digest
+
+
+def name_of(rules: str) -> str:
+    """Return what `host.keep_log` has to say for these rules to be accepted."""
+    return "v" + blake2b(os.fsencode(rules), digest_size=4).hexdigest()
+
+
+def how_to_accept(rules: str) -> str:
+    """Return the end of a hint."""
+    return f"set OUTLIVE_HOST_KEEP_LOG={name_of(rules)}"
 
 
 def refuse_wrong(run: RunConfig) -> None:
@@ -103,7 +113,7 @@ def _admit(run: RunConfig, seat: Seat, now: Served, data: Path) -> None:
     if before.rules != now.rules and not _is_unused(run, seat, data):
         if bool(before.files) != bool(now.files):
             raise IdentityRefused(f"the log here is of the other way to replicate - {data}", "set files as before")
-        if not run.host.keep_log:
+        if run.host.keep_log != name_of(now.rules):
             raise _changed(before, now, data)
     if before != now:
         drop_place(data.parent, data.with_name("project"))
@@ -131,11 +141,12 @@ def _is_unused(run: RunConfig, seat: Seat, data: Path) -> bool:
 
 
 def _changed(before: Served, now: Served, data: Path) -> IdentityRefused:
+    accept = how_to_accept(now.rules)
     if now.files:
         what = f"the replicas have the files of {before.files}, not of {now.files} - {data}"
-        return IdentityRefused(what, f"undo the change; if they are to move there as they are, {KEEP_LOG}")
+        return IdentityRefused(what, f"undo the change; if they are to move there as they are, {accept}")
     what = f"{before.version.change_to(now.version)}: answered writes could vanish in a replay - {data}"
-    return IdentityRefused(what, f"undo the change; if it answers old requests alike, {KEEP_LOG}")
+    return IdentityRefused(what, f"undo the change; if it answers old requests alike, {accept}")
 
 
 def sidecar_config(run: RunConfig, directories: Layout, seat: Seat, served: Served) -> SidecarConfig:
