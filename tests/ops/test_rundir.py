@@ -135,6 +135,24 @@ def test_another_version_of_the_service_is_admitted_while_nothing_was_asked(tmp_
     directory.admit(anew, one)
 
 
+def test_a_deploy_takes_its_own_state_from_a_copy_that_has_parted(tmp_path: Path) -> None:
+    directory = RunDirectory(tmp_path)
+    cluster = directory.admit(directory.cluster(3, "sync", "paxos"), Version(["one"], {}))
+    for number, state in zip((1, 2, 3), (b"[1]", b"[]", b"[1]"), strict=True):
+        home = directory.replica(f"r{number}")
+        store = LmdbStore(home / "data", Identity(cluster.cluster, ReplicaId(number), 1, cluster.consensus))
+        store.commit([Persist(1, BALLOT, [(1, value(1))], 1)])
+        store.close()
+        made(SnapshotStore(home / "data" / "snapshots", cluster.cluster), 1, state, cluster=cluster.cluster)
+        (home / "app").mkdir()
+    directory.admit(cluster, Version(["two"], {}))
+    assert sorted(str(app.relative_to(tmp_path)) for app in tmp_path.rglob("app")) == [
+        "before-1/r2/app",
+        "r1/app",
+        "r3/app",
+    ]
+
+
 @pytest.mark.parametrize(
     ("taken", "way"),
     [("http", "--snapshot http"), ("directory", "--state directory"), ("files", "--files DIRECTORY")],

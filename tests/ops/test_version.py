@@ -116,7 +116,7 @@ def test_a_deploy_goes_on_from_the_state_that_most_have(tmp_path: Path) -> None:
         LmdbStore(*replica).close()
         state = b'{"exported": %d, "notes": %b}' % (replica.identity.replica, notes)
         made(SnapshotStore(replica.directory / "snapshots", IDENTITY.cluster), 1, state, cluster=IDENTITY.cluster)
-    assert most_alike(replicas, ["/exported"]) == replicas[1]
+    assert most_alike(replicas, ["/exported"]) == (replicas[1], [replicas[0]])
 
 
 def interrupt(path: Path) -> None:

@@ -61,6 +61,15 @@ def test_what_the_service_changed_is_known(tmp_path: Path, project: Path) -> Non
     assert Place(state_dir=tmp_path).strays() == []
 
 
+def test_so_are_directories_links_to_them_and_rights(tmp_path: Path, project: Path) -> None:
+    place = Place(tmp_path / "place", project)
+    place.prepare()
+    (tmp_path / "place" / "bucket").mkdir()
+    (tmp_path / "place" / "current").symlink_to("bucket")
+    (tmp_path / "place" / "app.py").chmod(0o700)
+    assert place.strays() == ["app.py", "bucket", "current"]
+
+
 def test_a_place_that_was_cut_short_is_made_anew(tmp_path: Path, project: Path) -> None:
     (tmp_path / "place.new").mkdir()
     (tmp_path / "place.new" / "half").touch()

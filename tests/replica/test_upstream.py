@@ -180,6 +180,27 @@ async def test_what_is_known_of_a_call_that_failed(
     assert service.connections == 2
 
 
+async def test_a_malformed_answer_to_an_ordered_call_may_finish(
+    service: TinyService, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(upstream, "FINISH_SECONDS", 0.5)
+    sent = []
+
+    async def trickle(request: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(b"HTTP/1.1 200 OK\r\nno field\r\n")
+        for piece in range(20):
+            await asyncio.sleep(0.04)
+            writer.write(b"more")
+            await writer.drain()
+            sent.append(piece)
+
+    service.answer = trickle
+    one = connect(service)
+    one.lets_finish = True
+    assert await fate(one, POST) is Fate.MALFORMED
+    assert len(sent) == 20
+
+
 def fates(answers: list[upstream.Answer]) -> list[Fate]:
     return [answer.fate for answer in answers if isinstance(answer, CallFailed)]
 
@@ -491,7 +512,7 @@ async def test_an_answer_may_lead_to_the_next_call(service: TinyService, connect
 async def test_only_a_refusal_may_end_by_a_reset(status: int, taken: object) -> None:
     """Node resets the connection if it has not read all of a body that it refuses, and else closes it."""
     answers: list[upstream.Answer] = []
-    connection = upstream.Connection(HttpLimits(), 1, lambda: False)
+    connection = upstream.Connection(HttpLimits(), 1, lambda: False, lets_finish=True)
     connection.call(post(b"a"), b"POST", answers.append)
     connection.data_received(b"HTTP/1.1 %d Any\r\nConnection: close\r\n\r\n" % status)
     connection.connection_lost(ConnectionResetError())

@@ -26,7 +26,7 @@ from typing import IO
 
 import msgspec
 
-from outlive.durable import remove_tree, replace_file
+from outlive.durable import fsync_path, remove_tree, replace_file
 from outlive.errors import IdentityRefused, Misuse, NetworkRefused, StorageBroken
 from outlive.ops.version import ALIKE_MAX, Stopped, Version, drop_place, most_alike, requests_at_stake
 from outlive.storage import Identity
@@ -199,7 +199,12 @@ class RunDirectory:
             )
         if all(replica.snapshot() for replica in replicas):
             self.kept = self._copy_logs(replicas)
-            source = most_alike(replicas, ignored)
+            source, parted = most_alike(replicas, ignored)
+            for home in (replica.directory.parent for replica in parted):
+                # A `contract` service would be believed, and never be given the snapshot.
+                for own in filter(Path.exists, (home / "app", home / "place")):
+                    own.rename(self.kept / home.name / own.name)
+                fsync_path(home)
             for replica in replicas:
                 if replica != source:
                     replica.take_snapshot_of(source)

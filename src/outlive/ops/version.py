@@ -142,18 +142,18 @@ def drop_place(home: Path, old_project: Path) -> None:
     remove_tree(home / "place")
 
 
-def most_alike(replicas: Sequence[Stopped], ignored: Sequence[str]) -> Stopped:
-    """Return the replica whose newest snapshot equals most of the others'. The first may be the one that parted."""
-    distance = dict.fromkeys(replicas, 0)
+def most_alike(replicas: Sequence[Stopped], ignored: Sequence[str]) -> tuple[Stopped, list[Stopped]]:
+    """Return the replica whose newest snapshot equals most of the others', and those whose snapshots differ from it."""
+    differing: dict[Stopped, list[Stopped]] = {replica: [] for replica in replicas}
     held = [(replica, snapshot) for replica in replicas if (snapshot := replica.snapshot())]
     for (one, ours), (other, theirs) in itertools.combinations(held, 2):
         room = one.directory / "comparing"
         empty_directory(room)
-        differ = first_difference(ours, theirs, room, ignored) is not None
+        if first_difference(ours, theirs, room, ignored) is not None:
+            differing[one].append(other)
+            differing[other].append(one)
         remove_tree(room)
-        distance[one] += differ
-        distance[other] += differ
-    return min(replicas, key=distance.__getitem__)
+    return min(differing.items(), key=lambda item: len(item[1]))
 
 
 def requests_at_stake(replicas: Sequence[Stopped]) -> int:

@@ -134,6 +134,7 @@ class Applier:
         majority.ahead.on_news = majority.rulings.on_news = self.advance
         majority.last_sent = lambda: self.last_sent
         lane.patient = lambda: majority.agreement.answered_by_peer(self.current_index)
+        lane.lets_finish = True
         self._depth = depth
         self.running = False
         """The service stands where this says it does; until then nobody may rely on that."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import stat
 from pathlib import Path
 from typing import NamedTuple
 
@@ -42,21 +43,22 @@ class Place(NamedTuple):
             ) from error
 
     def strays(self) -> list[str]:
-        """Name the files that the service changed in its working directory, caches left out."""
+        """Name the files and directories that the service changed in its working directory, caches left out."""
         if self.directory is None or self.project is None:
             return []
         before, now = _files(self.project), _files(self.directory)
         return sorted(name for name in before.keys() | now.keys() if before.get(name) != now.get(name))
 
 
-def _files(directory: Path) -> dict[str, tuple[int, int]]:
-    """Return size and time of change of every file, by name."""
-    found = {}
+def _files(directory: Path) -> dict[str, tuple[int, ...]]:
+    """Return by name the kind and rights of all that is in there; but for directories, size and time of change too."""
+    found: dict[str, tuple[int, ...]] = {}
     for parent, directories, names in os.walk(directory):
         directories[:] = [name for name in directories if not CACHE.fullmatch(name)]
-        for path in (Path(parent, name) for name in names):
+        for path in (Path(parent, name) for name in (*directories, *names)):
             status = path.lstat()
-            found[str(path.relative_to(directory))] = status.st_size, status.st_mtime_ns
+            contents = () if stat.S_ISDIR(status.st_mode) else (status.st_size, status.st_mtime_ns)
+            found[str(path.relative_to(directory))] = status.st_mode, *contents
     return found
 
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import errno
+import functools
 import math
 import socket
 from collections import deque
@@ -26,6 +27,8 @@ from outlive.types import Outcome
 RESTARTING = "the service is being restarted"
 BODILESS_METHODS = frozenset((*SAFE_METHODS, b"DELETE"))
 """Services may not read a body that comes with these, and then execute it as the next request."""
+FINISH_SECONDS = 1.0
+"""A malformed answer does not tell where it ends. It is over once nothing has come for so long."""
 
 
 class Fate(enum.Enum):
@@ -68,7 +71,12 @@ async def connect(address: tuple[str, int], factory: Callable[[], P]) -> P | Cal
 class Connection(asyncio.Protocol):
     """One kept-alive connection to the service, with at most `depth` calls on it, answered in order."""
 
-    def __init__(self, http: HttpLimits, depth: int, is_dying: Callable[[], bool]) -> None:
+    def __init__(self, http: HttpLimits, depth: int, is_dying: Callable[[], bool], *, lets_finish: bool) -> None:
+        self._lets_finish = lets_finish
+        self._malformed: CallFailed | None = None
+        """What the call will end in, once the rest of its answer was thrown away."""
+        self._received_at = 0.0
+        """When the last of that came."""
         self._depth = depth
         self._is_dying = is_dying
         self._loop = asyncio.get_running_loop()
@@ -86,7 +94,7 @@ class Connection(asyncio.Protocol):
         self._sent_body = False
         """The last call had one."""
         self._sent_last = False
-        """The service was told to read no other call here."""
+        """No other call may follow here: the service was told so, or its answer is malformed."""
 
     @property
     def open(self) -> bool:
@@ -129,7 +137,9 @@ class Connection(asyncio.Protocol):
         """
         if self._parser.in_events and self._events_seen_at < self.moved_at:
             self._events_seen_at = now
-        if self._parser.in_events and now - self._events_seen_at > events_seconds_max:
+        if self._malformed is not None and now - max(self._received_at, self.moved_at) > FINISH_SECONDS:
+            self._fail(self._malformed)
+        elif self._parser.in_events and now - self._events_seen_at > events_seconds_max:
             self._fail(CallFailed(Fate.ENDLESS, "server-sent events go on"))
         elif self._calls and now - self.moved_at > seconds_max:
             self._fail(CallFailed(Fate.SILENT, f"no answer in {seconds_max:g} s"))
@@ -157,6 +167,9 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Take bytes of answers."""
+        if self._malformed is not None:
+            self._received_at = self._loop.time()
+            return
         try:
             outcome = self._parser.feed(data)
             while outcome is not None:
@@ -176,7 +189,11 @@ class Connection(asyncio.Protocol):
             if self._parser.started:
                 self._acknowledge()
         except BadResponse as error:
-            self._fail(CallFailed(Fate.MALFORMED if self._answering else Fate.LOST, str(error)))
+            failed = CallFailed(Fate.MALFORMED if self._answering else Fate.LOST, str(error))
+            if self._lets_finish and failed.fate is Fate.MALFORMED and len(self._calls) == 1:
+                self._malformed, self._received_at, self._sent_last = failed, self._loop.time(), True
+            else:
+                self._fail(failed)
 
     def _may_be_early(self, last: Outcome) -> bool:
         """Say whether a last answer may be to a later call: uvicorn refuses at once what it can't parse."""
@@ -195,6 +212,9 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Learn what the end of the connection means for the calls on it."""
         self._transport = None
+        if self._malformed is not None:
+            self._fail(self._malformed)
+            return
         try:
             outcome = self._parser.eof()
         except BadResponse as error:
@@ -259,6 +279,8 @@ class Upstream:
         """Whether calls get more time: another copy has answered the command, so it is known that they end."""
         self.is_dying: Callable[[], bool] = lambda: False
         """Whether the service has died, or is just about to."""
+        self.lets_finish = False
+        """A malformed answer is read to its end. Cut off, the service would stop elsewhere at each copy."""
         self.single_use = False
         """Each call gets a connection of its own: the service closes kept ones without an answer."""
         self._address = split_address(address)
@@ -364,7 +386,8 @@ class Upstream:
             self._loop.call_soon(waiting.done, CallFailed(Fate.NOT_SENT, "too many calls wait for the service"))
 
     async def _connect(self, waiting: _Waiting, resets: int) -> None:
-        connection = await connect(self._address, lambda: Connection(self._http, self._depth, self.is_dying))
+        new = functools.partial(Connection, self._http, self._depth, self.is_dying, lets_finish=self.lets_finish)
+        connection = await connect(self._address, new)
         task = asyncio.current_task()
         assert task is not None
         self._connecting.discard(task)
