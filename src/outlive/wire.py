@@ -153,6 +153,8 @@ class Channel(enum.IntEnum):
     """One digest over all that a copy answered."""
     LEAVING = 5
     """By files: a replica that is about to end asks the others to stay until its clients have their answers."""
+    READS = 6
+    """While copies may differ: reads that one of them answers for all."""
 
 
 _CHANNEL_CHECKSUMS = {channel: crc32(bytes((channel,))) for channel in Channel}
@@ -206,7 +208,7 @@ class FrameReader:
 # --- greeting --------------------------------------------------------------------------------------------------------
 
 WIRE_MAGIC = b"outlive"
-WIRE_VERSION = 3
+WIRE_VERSION = 4
 
 STORE_ID_BYTES = 16
 NONCE_BYTES = 16

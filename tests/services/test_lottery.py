@@ -26,6 +26,15 @@ def served(reader: Client, path: str) -> Answer | None:
     return answer if answer.status == 200 else None
 
 
+def is_read_alike(lottery: Cluster) -> bool:
+    answers = set()
+    for url in lottery.urls():
+        with Client(url) as reader:
+            answer = served(reader, "/numbers")
+            answers.add(answer and answer.body)
+    return len(answers) == 1 and None not in answers
+
+
 def ticket(lottery: Cluster, client: PersistentClient) -> float:
     """Buy one early in a period of 5 s, so that all copies say the same; return until when it is valid."""
     eventually(lambda: time.time() % 5 < 2, 15, "a period has just begun")
@@ -48,6 +57,22 @@ def test_chance_in_an_answer_is_refused_and_named(services: Services) -> None:
         with Client(url) as reader:
             answer = eventually(lambda: served(reader, "/numbers"), 30, "reads go on")
             assert answer.body == b"[0.0,1.0,2.0,3.0,4.0]"
+
+
+def test_the_sender_and_the_operator_are_told_before_the_copies_are_rebuilt(services: Services) -> None:
+    slow = ("sh", "-c", 'sleep 4 && exec "$@"', "sh", *UVICORN, "lottery:app")
+    lottery = services.start(slow, project=services.project("lottery.py"))
+    with Client(lottery.urls()[0]) as client:
+        assert refused(client.ask("POST", "/draws", Idempotency_Key="first"), "POST", "/draws", "body")
+    assert [letter["request"] for letter in letters(lottery)] == ["POST /draws"]
+
+
+def test_an_answer_that_is_too_long_is_not_cut_off_elsewhere_at_each_copy(services: Services) -> None:
+    lottery = services.uvicorn("lottery")
+    with Client(lottery.urls()[0]) as client:
+        assert client.ask("POST", "/printouts?pages=400").code == "bad_upstream"
+    lottery.settled()
+    assert states(lottery, "/numbers") == [[400]] * 3
 
 
 def test_a_clock_in_an_answer_takes_no_copy_away_for_ever(services: Services) -> None:
@@ -101,6 +126,7 @@ def test_copies_that_had_parted_are_equal_again_once_the_service_is_mended(servi
     eventually(lambda: next(told), FOUND_SECONDS_MAX, "a write is refused")
     first, second, _ = states(lottery, "/numbers")
     assert first != second
+    eventually(lambda: is_read_alike(lottery), 30, "one copy answers the reads of all replicas")
     lottery.stop()
     program = services.project() / "lottery.py"
     program.write_text(program.read_text().replace("random.random()", "0.5"))

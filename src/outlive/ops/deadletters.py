@@ -119,6 +119,8 @@ class DeadLetters:
 
     def _unreached(self, halting: Ruling) -> Letter:
         """Return the letter of a command that this copy does not get to, as the log tells; maybe without a time."""
+        if (undoing := self._applier.majority.undoing) is not None and undoing.index == halting.at:
+            return undoing
         command = self._applier.waiting(halting.at)
         notes = (note for note in self._rulings.unable.values() if note.index == halting.at)
         if command is not None and command.method:  # else it is the word of an operator
@@ -233,7 +235,7 @@ _NO_SUCH_LETTER = problem(
     404,
     "no_such_letter",
     "No such dead letter, or no such page",
-    "GET /deadletters has the list, as far as this copy got",
+    "`outlive deadletter list`, or GET /deadletters, has those that this copy has come to",
 )
 _UNDECIDED = problem(
     409, "undecided", "It is not known yet whether the request was executed", "drop it, which sets it aside, or wait"

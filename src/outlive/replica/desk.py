@@ -128,6 +128,7 @@ class Waiter:
         "command",
         "deadline",
         "done",
+        "executed_at",
         "fingerprint",
         "horizon",
         "leadership",
@@ -154,6 +155,8 @@ class Waiter:
         self.horizon: Slot | None = None
         """Once applied so far without having met the command, it is proposed again."""
         self.applied_at: Index = 0
+        self.executed_at: Index = 0
+        """Where this copy executed it; 0 if it has not, or gave an earlier answer again."""
         self.reply: Reply | None = None
         """This copy's answer, until a majority gave the same."""
 
@@ -188,6 +191,8 @@ class AnswerDesk:
         world: World,
         observe: Callable[[float], None],
     ) -> None:
+        self.pass_on: Callable[[Read], bool] = lambda read: False
+        """Has another replica answer a read, if it should; says whether it does."""
         self._ordering = ordering
         self._applier = applier
         self._agreement = applier.majority.agreement
@@ -267,8 +272,8 @@ class AnswerDesk:
             refusal = Reply(OVERLOADED, 0)
         if refusal is not None:
             done(refusal)
-        else:
-            self._reads.take(Read(call, mode, at_least, deadline, done))
+        elif not self.pass_on(read := Read(call, mode, at_least, deadline, done)):
+            self._reads.take(read)
 
     def upgrade(
         self, call: Call, accept: bytes | None, deadline: float, done: Callable[[Outcome, Upgrade | None], None]
@@ -399,6 +404,8 @@ class AnswerDesk:
             replayed = applied.replayed or command.seed != waiter.seed
             waiter.reply = Reply(applied.outcome, index, command.request_id, replayed)
             waiter.applied_at, waiter.taken = applied.index, True
+            first = self._applier.sessions.find(command.request_id)
+            waiter.executed_at = index if first and first.index == applied.index else 0
             self._outbox.pop(command.request_id, None)
             self._unagreed.append(waiter)
             self._release()
@@ -449,13 +456,24 @@ class AnswerDesk:
             # Whoever bears a key gets the answer at once from another replica, while this one rebuilds its copy.
             elsewhere = waiter.taken and waiter.fingerprint and now - self._served_at > limits.UNPROPOSED_SECONDS_MAX
             waited_long = not waiter.taken and now - waiter.born_at > limits.UNPROPOSED_SECONDS_MAX
-            if now >= waiter.deadline or waited_long or elsewhere:
+            if refusal := self._undone(waiter):
+                self._forget(request_id, waiter)
+                waiter.done(Reply(refusal, waiter.executed_at, request_id))
+            elif now >= waiter.deadline or waited_long or elsewhere:
                 self._expire(request_id, waiter)
             elif waiter.taken and waiter.reply is None and self._may_be_lost(waiter, now):
                 self._propose_again(request_id, waiter)
         self._unagreed = deque(waiter for waiter in self._unagreed if self._waits(waiter))
         self._reads.sweep(ready=self._readiness.ready)
         self._flush()
+
+    def _undone(self, waiter: Waiter) -> Outcome | None:
+        """Return the refusal of a command that is set aside. The rebuild would tell the same, after its deadline."""
+        majority = self._applier.majority
+        if majority.undoing is None or not waiter.executed_at:
+            return None
+        ruling = majority.rulings.of(waiter.executed_at)
+        return refusal_for(majority.undoing) if ruling and ruling.at == majority.undoing.index else None
 
     def _expire(self, request_id: bytes, waiter: Waiter) -> None:
         self._forget(request_id, waiter)

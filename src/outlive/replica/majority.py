@@ -24,6 +24,7 @@ from outlive.replica.agreement import Agreement, WrongAnswer
 from outlive.replica.answers import NOISE, NOT_EXECUTED, SAID_503, UNKNOWN, AnswerDigest, differing_part, is_made_good
 from outlive.replica.histories import Histories
 from outlive.replica.kept_ledger import KeptLedger
+from outlive.replica.letters import Letter, letter
 from outlive.replica.notes import FOR_EVER, LogAhead, Unrepeatable
 from outlive.replica.peers import PeerChannel
 from outlive.replica.rulings import Rulings
@@ -127,6 +128,11 @@ class Majority:
         self._loop = asyncio.get_running_loop()
         self._stood_at = self._loop.time()
         """When the service was started, or its state was put in."""
+        self._now_ms = now_ms
+        self.since_ms = 0
+        """The same by the wall clock, for peers."""
+        self.undoing: Letter | None = None
+        """The last command that was set aside after this copy had answered it. A rebuild takes long to get there."""
         self.serves = False
         """Since then, it has answered a command with something else than 503."""
         self.believes_503 = False
@@ -136,7 +142,7 @@ class Majority:
         self.agreement.on_wrong_past = self.differs_since
         self.agreement.next_set_aside = self.rulings.next_set_aside
         self.agreement.never_answers = self.rulings.never_answers
-        self.rulings.on_ruled = lambda index: self._begin_again(index, SET_ASIDE)
+        self.rulings.on_ruled = self._on_ruled
         self.rulings.on_retrial = self._on_retrial
         self.rulings.on_excused = lambda first, last, lost: self.agreement.excuse(first, last, lost=lost)
 
@@ -146,7 +152,7 @@ class Majority:
         for retrial in self.rulings.retrials.values():
             if retrial.at <= self.agreement.confirmed:
                 retrial.agree()
-        self._stood_at, self.serves = self._loop.time(), False
+        self._stood_at, self.since_ms, self.serves = self._loop.time(), self._now_ms(), False
         self.rulings.reset(sessions)
         self.agreement.restart(index)
         self.ahead.restart(point, index, membership)
@@ -263,6 +269,12 @@ class Majority:
             answered = self.answered(index)
             parts = {} if answered is None else self.digest_of.parts(answered.outcome)
             self.rulings.report(index, "differs", parts)
+
+    def _on_ruled(self, index: Index) -> None:
+        answered, ruling = self.answered(index), self.rulings.of(index)
+        if answered is not None and answered.command.method and ruling is not None and ruling.at == index:
+            self.undoing = letter(index, answered.command, ruling.cause, ruling.differing)
+        self._begin_again(index, SET_ASIDE)
 
     def _on_retrial(self, first: Index, last: Index) -> None:
         if first <= self.ahead.trimmed:

@@ -42,6 +42,7 @@ from outlive.replica.drill import Drill, Stage
 from outlive.replica.drivers import StateDriver
 from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.majority import Majority, MajorityOptions
+from outlive.replica.one_copy import OneCopy
 from outlive.replica.read_back import ReadBack
 from outlive.replica.reads import Reads
 from outlive.replica.recovery import Recovery
@@ -145,6 +146,10 @@ class Copy:
         if self.transfer is not None:
             self.transfer.on_overtaken = self.recovery.starter.begin_again
         self.desk = AnswerDesk(ordering, applier, reads, self.tunnels, self.recovery, world, observe)
+        others = MeshChannel(mesh, Channel.READS)
+        self._one_copy = OneCopy(options.me, others, majority, reads, lambda: self.recovery.ready, new_id)
+        mesh.subscribe(Channel.READS, self._one_copy.on_message)
+        self.desk.pass_on = self._one_copy.pass_on
 
     def _keep_snapshots(
         self, saving: Saving, mesh: Transport, reads: Reads, options: CopyOptions, world: World
@@ -195,7 +200,7 @@ class Copy:
         """Return what goes on until the end."""
         more = [part.run() for part in (self.transfer, self.drill) if part is not None]
         comparing = self.majority.histories.run(self._history_channel)
-        return [self.recovery.run(), self.heartbeat.run(), self.trimmer.run(), comparing, *more]
+        return [self.recovery.run(), self.heartbeat.run(), self.trimmer.run(), comparing, self._one_copy.run(), *more]
 
     def _drop_snapshots(self, store: SnapshotStore, first: Index, last: Index) -> None:
         """Use no snapshot again whose state is not the same everywhere."""

@@ -3,10 +3,12 @@
 uvicorn lottery:app
 """
 
+import asyncio
 import random
 import time
 
 from fastapi import FastAPI, HTTPException
+from fastapi.responses import StreamingResponse
 
 SECONDS_VALID = 5
 
@@ -50,6 +52,17 @@ async def admit(number: float, valid_until: float):
 async def draw_sealed():
     numbers.append(random.random())
     return {"ok": True}
+
+
+@app.post("/printouts")
+async def print_out(pages: int):
+    async def each_page():
+        for page in range(pages):
+            numbers[:] = [page + 1]
+            yield bytes(64 * 1024)
+            await asyncio.sleep(0)
+
+    return StreamingResponse(each_page())
 
 
 @app.get("/visits")
