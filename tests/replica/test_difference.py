@@ -139,6 +139,8 @@ def test_files_are_named_and_looked_into(pair: Pair) -> None:
     (other / "turned").mkdir()
     (one / "link").symlink_to("same")
     (other / "link").symlink_to("deep")
+    for place in (one, other):
+        (place / "absolute").symlink_to(place / "same")
     assert [str(found) for found in pair.of_directories()] == [
         "deep/settings.json/x",
         "link, which is another kind of file",

@@ -289,6 +289,8 @@ def test_a_link_by_its_whole_path_leads_to_the_same_file_elsewhere(place: Path) 
     other = place.parent / "elsewhere"
     restore(DirectoryDriver(other), state)
     assert (other / "deep" / "current").resolve() == (other / "a").resolve()
+    assert captured(DirectoryDriver(other)) == state
+    assert (other / "deep" / "current").rename(other / "moved").resolve() == (other / "a").resolve()
 
 
 def test_a_link_out_of_the_directory_is_no_state(place: Path) -> None:

@@ -201,6 +201,24 @@ async def test_a_malformed_answer_to_an_ordered_call_may_finish(
     assert len(sent) == 20
 
 
+async def test_but_not_for_ever(service: TinyService) -> None:
+    async def endless(request: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(b"HTTP/1.1 200 OK\r\nno field\r\n")
+        while not writer.is_closing():
+            writer.write(b"more")
+            await asyncio.sleep(0.04)
+
+    troubles: list[object] = []
+    asyncio.get_running_loop().set_exception_handler(lambda loop, context: troubles.append(context))
+    service.answer = endless
+    one = Upstream(service.address, HttpLimits(), 1, seconds_max=0.3)
+    one.lets_finish = True
+    assert await fate(one, POST) is Fate.SILENT
+    await one.close()
+    await asyncio.sleep(0)
+    assert troubles == []
+
+
 def fates(answers: list[upstream.Answer]) -> list[Fate]:
     return [answer.fate for answer in answers if isinstance(answer, CallFailed)]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 import pytest
-from tests.e2e.harness import PersistentClient
+from tests.e2e.harness import Client, PersistentClient
 from tests.services.harness import WRITES_PER_SECOND, Load, Services, kill_in_turn, states
 
 
@@ -27,3 +27,16 @@ def test_two_exceptions_cost_others_nothing(services: Services) -> None:
         return others == [first] * 2 and sorted(first) == sorted(load.answered)
 
     kill_in_turn(guestbook, equal_and_complete)
+
+
+def test_a_body_that_is_not_read_spoils_no_other_write(services: Services) -> None:
+    command = (sys.executable, "guestbook.py", "{port}", "HTTP/1.1")
+    guestbook = services.start(command, project=services.project("guestbook.py"))
+    whole = b'POST / HTTP/1.1\r\nContent-Length: 3\r\n\r\n"x"'
+    with PersistentClient(guestbook.urls()) as client:
+        for body in (b"{}", b"PUT / HTTP/1.1\r\nX: ", whole):
+            with Client(guestbook.urls()[0]) as other:
+                assert other.ask("PUT", "/", body).status == 200
+            assert client.write("/", "mine").status == 201
+    guestbook.settled()
+    kill_in_turn(guestbook, lambda: states(guestbook, "/") == [["mine", "mine", "x", "mine"]] * 3)

@@ -99,7 +99,7 @@ def _of_directories(one: Path, other: Path) -> Iterator[Difference]:
     names = {path.relative_to(place).as_posix() for place in (one, other) for path in place.rglob("*")}
     databases = {name for name in names if _is_database(one / name) and _is_database(other / name)}
     for name in sorted(names - {name + end for name in databases for end in _BESIDE_SQLITE}):
-        kinds = [_kind(place / name) for place in (one, other)]
+        kinds = [_kind(place / name, place) for place in (one, other)]
         if kinds[0] != kinds[1]:
             yield Difference(name, "which only one has" if "" in kinds else "which is another kind of file", CHANCE)
         elif kinds[0] and attributes(one / name) != attributes(other / name):
@@ -108,9 +108,9 @@ def _of_directories(one: Path, other: Path) -> Iterator[Difference]:
             yield from _of_files(name, one / name, other / name)
 
 
-def _kind(path: Path) -> str:
+def _kind(path: Path, root: Path) -> str:
     if path.is_symlink():
-        return f"link to {path.readlink()}"
+        return f"link to {str(path.readlink()).removeprefix(str(root.absolute()))}"
     return "directory" if path.is_dir() else "file" if path.exists() else ""
 
 

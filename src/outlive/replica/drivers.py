@@ -35,6 +35,8 @@ from outlive.durable import below, fsync_path, remove_tree
 from outlive.errors import Misbehaviour
 
 PIECE_BYTES = 64 * 1024
+_ABSOLUTE = "OUTLIVE.absolute"
+"""Marks a link that has to be absolute again: a relative one leads elsewhere once the service moves it."""
 _ATTRIBUTE = "OUTLIVE.xattr."
 """Begins the key of an extended attribute in an archive. Name and value are in hex, for they may be any bytes."""
 
@@ -272,7 +274,7 @@ class DirectoryDriver:
         fresh.mkdir(parents=True)
         try:
             with _archive(pieces) as archive:
-                _extract(archive, fresh)
+                _extract(archive, fresh, self._directory.absolute())
         except tarfile.TarError as error:
             raise Misbehaviour(f"the state is no tar archive: {error}") from error
         if self._directory.exists():
@@ -318,6 +320,8 @@ def _add(archive: tarfile.TarFile, path: Path, root: Path, names: dict[int, str]
     elif stat.S_ISLNK(found.st_mode):
         info.type, info.mode = tarfile.SYMTYPE, 0o777
         info.linkname = _target(path, root)
+        if path.readlink().is_absolute():
+            info.pax_headers = {_ABSOLUTE: "1"}
         archive.addfile(info)
     elif found.st_ino in names:
         info.type, info.linkname = tarfile.LNKTYPE, names[found.st_ino]
@@ -358,9 +362,12 @@ def _target(link: Path, root: Path) -> str:
     return target if inside is None else os.path.relpath(f"{root}{inside}", link.parent)
 
 
-def _extract(archive: tarfile.TarFile, root: Path) -> None:
-    """Make what the archive holds; symbolic links come last, so that nothing is written through one."""
-    links: list[tuple[Path, str]] = []
+def _extract(archive: tarfile.TarFile, root: Path, later: Path) -> None:
+    """Make what the archive holds in `root`, which will be called `later`.
+
+    Symbolic links come last, so that nothing is written through one.
+    """
+    links: list[tarfile.TarInfo] = []
     directories: list[tuple[Path, int]] = [(root, stat.S_IMODE(root.stat().st_mode))]
     for member in archive:
         path = root / _safe_name(member.name)
@@ -369,7 +376,7 @@ def _extract(archive: tarfile.TarFile, root: Path) -> None:
             _set_attributes(path, member)
             directories.append((path, member.mode))
         elif member.issym():
-            links.append((path, member.linkname))
+            links.append(member)
         elif member.islnk():
             path.hardlink_to(root / _safe_name(member.linkname))
         elif member.isreg():
@@ -378,14 +385,25 @@ def _extract(archive: tarfile.TarFile, root: Path) -> None:
             _write(path, source, member)
         else:
             raise Misbehaviour(f"the state holds {member.name!r}, which is neither file, directory nor link")
-    for path, target in links:
-        path.symlink_to(target)
-    for path, target in links:
-        if not Path(os.path.realpath(path)).is_relative_to(os.path.realpath(root)):
-            raise Misbehaviour(f"the state holds a link out of its directory, to {target!r}")
+    _make_links(links, root, later)
     for path, mode in reversed(directories):
         fsync_path(path)
         path.chmod(mode & 0o7777)
+
+
+def _make_links(links: Sequence[tarfile.TarInfo], root: Path, later: Path) -> None:
+    for link in links:
+        (root / link.name).symlink_to(link.linkname)
+    for link in links:
+        if not Path(os.path.realpath(root / link.name)).is_relative_to(os.path.realpath(root)):
+            raise Misbehaviour(f"the state holds a link out of its directory, to {link.linkname!r}")
+    for link in links:
+        if _ABSOLUTE in link.pax_headers:
+            target = Path(os.path.normpath((later / link.name).parent / link.linkname))
+            if not target.is_relative_to(os.path.normpath(later)):
+                raise Misbehaviour(f"the state holds a link out of its directory, to {link.linkname!r}")
+            (root / link.name).unlink()
+            (root / link.name).symlink_to(target)
 
 
 def _safe_name(name: str) -> PurePosixPath:

@@ -9,10 +9,12 @@ that found a kept connection closed under it.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import enum
 import errno
 import functools
 import math
+import re
 import socket
 from collections import deque
 from collections.abc import Callable
@@ -28,7 +30,9 @@ RESTARTING = "the service is being restarted"
 BODILESS_METHODS = frozenset((*SAFE_METHODS, b"DELETE"))
 """Services may not read a body that comes with these, and then execute it as the next request."""
 FINISH_SECONDS = 1.0
-"""A malformed answer does not tell where it ends. It is over once nothing has come for so long."""
+"""Where nothing tells when the service is done with a call, it is once nothing has come for so long."""
+_LEAVES_BODIES = re.compile(rb"^server: .* Python/[0-9.]+\r$", re.IGNORECASE | re.MULTILINE)
+"""Python's `http.server` takes a body that its handler has not read for the start of the next call."""
 
 
 class Fate(enum.Enum):
@@ -73,8 +77,8 @@ class Connection(asyncio.Protocol):
 
     def __init__(self, http: HttpLimits, depth: int, is_dying: Callable[[], bool], *, lets_finish: bool) -> None:
         self._lets_finish = lets_finish
-        self._malformed: CallFailed | None = None
-        """What the call will end in, once the rest of its answer was thrown away."""
+        self._finishing: Answer | None = None
+        """What the call will end in, once the service is done with it. What it still sends is thrown away."""
         self._received_at = 0.0
         """When the last of that came."""
         self._depth = depth
@@ -94,7 +98,7 @@ class Connection(asyncio.Protocol):
         self._sent_body = False
         """The last call had one."""
         self._sent_last = False
-        """No other call may follow here: the service was told so, or its answer is malformed."""
+        """No other call may follow here: the service was told so, or is left to finish."""
 
     @property
     def open(self) -> bool:
@@ -137,8 +141,8 @@ class Connection(asyncio.Protocol):
         """
         if self._parser.in_events and self._events_seen_at < self.moved_at:
             self._events_seen_at = now
-        if self._malformed is not None and now - max(self._received_at, self.moved_at) > FINISH_SECONDS:
-            self._fail(self._malformed)
+        if self._finishing is not None and now - max(self._received_at, self.moved_at) > FINISH_SECONDS:
+            self._finish(self._finishing)
         elif self._parser.in_events and now - self._events_seen_at > events_seconds_max:
             self._fail(CallFailed(Fate.ENDLESS, "server-sent events go on"))
         elif self._calls and now - self.moved_at > seconds_max:
@@ -167,7 +171,7 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Take bytes of answers."""
-        if self._malformed is not None:
+        if self._finishing is not None:
             self._received_at = self._loop.time()
             return
         try:
@@ -177,6 +181,12 @@ class Connection(asyncio.Protocol):
                     self._fail(CallFailed(Fate.LOST, "a refusal that ends the connection may be of a later call"))
                     return
                 self.moved_at = self._loop.time()
+                if self._may_have_left_body(outcome) and self._transport is not None:
+                    self._let_finish(outcome)
+                    # Whatever it makes of that body comes before the next call then, at all copies.
+                    with contextlib.suppress(OSError):
+                        self._transport.write_eof()
+                    return
                 # After a failure many a service closes without saying so (uvicorn): a call sent there would be lost.
                 # Others refuse without reading the body (http.server), and take it for the start of the next call.
                 spoiled = self._sent_last or outcome.status >= (400 if self._sent_body else 500)
@@ -191,9 +201,22 @@ class Connection(asyncio.Protocol):
         except BadResponse as error:
             failed = CallFailed(Fate.MALFORMED if self._answering else Fate.LOST, str(error))
             if self._lets_finish and failed.fate is Fate.MALFORMED and len(self._calls) == 1:
-                self._malformed, self._received_at, self._sent_last = failed, self._loop.time(), True
+                self._let_finish(failed)
             else:
                 self._fail(failed)
+
+    def _may_have_left_body(self, outcome: Outcome) -> bool:
+        if not (self._lets_finish and self._sent_body and len(self._calls) == 1):
+            return False
+        return bool(_LEAVES_BODIES.search(outcome.head) and (self._parser.keep_alive or self._parser.take_rest()))
+
+    def _let_finish(self, answer: Answer) -> None:
+        self._finishing, self._received_at, self._sent_last = answer, self._loop.time(), True
+
+    def _finish(self, answer: Answer) -> None:
+        self.abort()
+        self._finishing = None
+        self._calls.popleft()(answer)
 
     def _may_be_early(self, last: Outcome) -> bool:
         """Say whether a last answer may be to a later call: uvicorn refuses at once what it can't parse."""
@@ -212,8 +235,8 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Learn what the end of the connection means for the calls on it."""
         self._transport = None
-        if self._malformed is not None:
-            self._fail(self._malformed)
+        if self._finishing is not None:
+            self._finish(self._finishing)
             return
         try:
             outcome = self._parser.eof()
@@ -243,6 +266,7 @@ class Connection(asyncio.Protocol):
     def _fail(self, failed: CallFailed) -> None:
         """End the connection, and with it the calls: the first of them as `failed`, any others as LOST."""
         self.abort()
+        self._finishing = None
         while self._calls:
             self._calls.popleft()(failed)
             failed = CallFailed(Fate.LOST, failed.why)
@@ -280,7 +304,7 @@ class Upstream:
         self.is_dying: Callable[[], bool] = lambda: False
         """Whether the service has died, or is just about to."""
         self.lets_finish = False
-        """A malformed answer is read to its end. Cut off, the service would stop elsewhere at each copy."""
+        """No call ends while the service may be at work on it. Cut off, it would stop elsewhere at each copy."""
         self.single_use = False
         """Each call gets a connection of its own: the service closes kept ones without an answer."""
         self._address = split_address(address)

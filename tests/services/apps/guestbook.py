@@ -1,6 +1,6 @@
 """Lines in memory, on the standard library's own server; a body that is not JSON is an exception there.
 
-python guestbook.py PORT
+python guestbook.py PORT [HTTP/1.1]
 """
 
 import json
@@ -11,6 +11,11 @@ entries = []
 
 
 class Handler(BaseHTTPRequestHandler):
+    protocol_version = sys.argv[2] if sys.argv[2:] else "HTTP/1.0"
+
+    def do_PUT(self):
+        self.answer(200, "its body is not read")
+
     def do_GET(self):
         self.answer(200, entries)
 
