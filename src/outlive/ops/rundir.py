@@ -184,8 +184,8 @@ class RunDirectory:
         if cluster.snapshots_doubted:
             raise IdentityRefused(
                 f"{change}, and in the last run the service did not take its snapshots back - {self.path}",
-                "if this version answers old requests alike, add --keep-log; to undo a deploy, give the newest"
-                " before-N in there as --data-dir; `outlive logs` says what failed",
+                "if this change mends that, and answers requests as the last version did, add --keep-log; to undo a"
+                " deploy, give the newest before-N in there as --data-dir; `outlive logs` says what failed",
             )
         replicas = self._stopped(cluster)
         if requests := requests_at_stake(replicas):
