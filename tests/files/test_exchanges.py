@@ -106,3 +106,29 @@ def test_no_part_of_a_head_is_sent_on_before_it_is_known_to_have_no_key() -> Non
             exchanges = Exchanges(lambda: None)
             assert exchanges.ask(request[:cut]) == b""
             assert exchanges.ask(request[cut:]) == before + request
+
+
+KEYED = POST.replace(b"Host: a", b"Idempotency-Key: once")
+
+
+def long(request: bytes, size: int) -> list[bytes]:
+    """Return a request with a long head, in two pieces."""
+    whole = request.replace(b"\r\n", b"\r\nCookie: %b\r\n" % (b"c" * size), 1)
+    return [whole[:size], whole[size:]]
+
+
+@pytest.mark.parametrize(
+    "pieces",
+    [
+        long(KEYED, 20_000),
+        long(KEYED, 100_000),
+        [*long(GET, 20_000), KEYED],
+        [*long(GET, 100_000), KEYED],
+        [GET * (limits.PIPELINED_REQUESTS_MAX + 1), KEYED],
+    ],
+    ids=["long", "too long", "after a long one", "after one too long", "after too many"],
+)
+def test_no_write_with_a_key_passes_unseen(pieces: list[bytes]) -> None:
+    exchanges = Exchanges(lambda: None)
+    passed = b"".join(map(exchanges.ask, pieces))
+    assert passed.startswith(b"\0") or b"once" not in passed

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 from pathlib import Path
 
 import pytest
@@ -92,3 +93,12 @@ async def test_a_damaged_place_is_refused(tmp_path: Path) -> None:
     (tmp_path / "image").mkdir()
     with pytest.raises(StorageBroken, match="damaged"):
         await mirror(tmp_path)
+
+
+async def test_an_image_that_is_discarded_while_it_is_stored_blames_no_disk(tmp_path: Path) -> None:
+    discarded, deleted = await mirror(tmp_path / "one", *LOG), await mirror(tmp_path / "other", *LOG)
+    discarded.discard()
+    await discarded.store()
+    shutil.rmtree(tmp_path / "other")
+    with pytest.raises(StorageBroken, match="check its disk"):
+        await deleted.store()

@@ -17,6 +17,7 @@ import pytest
 from tests.files.pair import Make, Pair
 
 from outlive import limits
+from outlive.files import capture
 from outlive.files.changes import Write, pieces
 from outlive.files.sqlite import FRAME, HEADER
 
@@ -282,3 +283,50 @@ def test_the_comparison_of_all_files_mends_a_database_too(make: Make, tmp_path: 
         pair.capture.suspects |= {*filter(pair.capture.seems_different, pair.capture.paths())}
         pair.look()
         assert dump(pair.image.files, tmp_path / "opened") == [*database.iterdump()]
+
+
+def test_an_older_log_that_is_written_as_a_plain_file_replaces_the_newer(make: Make, tmp_path: Path) -> None:
+    pair = make()
+    with contextlib.closing(with_notes(tmp_path / "notes.db")):
+        shutil.copy(tmp_path / "notes.db", pair.root)
+        log = (tmp_path / "notes.db-wal").read_bytes()
+    for version in (log, log[: HEADER.size + 3 * (FRAME.size + 4096)]):
+        (pair.root / "notes.db-wal").write_bytes(version)
+        pair.look()
+        assert (pair.image.files / "notes.db-wal").read_bytes() == version
+
+
+VISITS = """
+import sqlite3, sys
+kept = sqlite3.connect(sys.argv[1], isolation_level=None)
+kept.executescript("PRAGMA journal_mode=WAL; CREATE TABLE notes (text)")
+for line in sys.stdin:
+    visit = sqlite3.connect(sys.argv[1], isolation_level=None)
+    visit.execute("INSERT INTO notes VALUES (1)")
+    visit.close()
+    print(flush=True)
+"""
+
+
+def test_a_connection_for_each_request_costs_no_comparison(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    pair = make()
+    command = [sys.executable, "-c", VISITS, pair.root / "notes.db"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as service:
+        assert service.stdin is not None
+        assert service.stdout is not None
+        for _ in range(3):
+            service.stdin.write(b"\n")
+            service.stdout.readline()
+            assert pair.look()
+            monkeypatch.setattr(capture, "differences", lambda *_: pytest.fail("a file is read whole"))
+
+
+def test_a_database_with_two_names_is_the_same_under_both(make: Make, tmp_path: Path) -> None:
+    pair = make()
+    with contextlib.closing(with_notes(pair.root / "notes.db")) as database:
+        for file in [*pair.root.iterdir()]:
+            (pair.root / f"twin-{file.name}").hardlink_to(file)
+        pair.look()
+        database.execute("INSERT INTO notes VALUES ('one more')")
+        pair.look()
+        assert (pair.image.files / "twin-notes.db-wal").read_bytes() == (pair.root / "notes.db-wal").read_bytes()

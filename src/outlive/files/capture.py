@@ -117,9 +117,11 @@ class Capture:
         changed = self._changed()
         still_open = changed.keys() - self._watch.closed
         untold = self._add_unreported(changed)
+        there, named = self._find(changed), {*changed}
+        changed |= dict.fromkeys(self._other_names(changed, there), False)
         changes: list[Change | Unread] = [*self._read_logs(changed)]
-        there = self._find(changed)
-        there |= self._find(self._other_names(changed, there))
+        if more := changed.keys() - named:
+            there |= self._find(more)
         gone = sorted(path for path in changed if path and path in self._known and path not in there)
         sources = self._sources(gone, there)
         for path, found in there.items():
@@ -338,6 +340,8 @@ class Capture:
                 continue
             # Whoever has closed the database may not have been SQLite, and may have written past the log.
             in_doubt = any(changed.get(path) for path in pair) or log.removesuffix(LOG) in self._watch.closed
+            # Each of its connections closes the log, so that counts only where none is left.
+            in_doubt = in_doubt or (log in self._watch.closed and not follower.is_in_use())
             news = None if in_doubt else follower.look()
             if news is None:
                 self._logs.pop(log).close()

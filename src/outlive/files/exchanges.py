@@ -12,6 +12,8 @@ from outlive.types import Index
 
 SWITCHING = b"101"
 BODILESS = (b"204", b"304")
+HEAD_BYTES_MAX = 64 * 1024
+"""So much of a request's head is held back. A longer one is cut: passed on unread, it could have a key."""
 
 
 class Request:
@@ -60,7 +62,7 @@ class Exchanges:
         self._asked_again = 0
         """So often since the last answer. The first try of a request with a key counts too."""
         self._on_opaque = on_opaque
-        self._requests = Messages(self._on_request, self._on_request_bytes, limits.HEAD_BYTES_MAX)
+        self._requests = Messages(self._on_request, self._on_request_bytes, HEAD_BYTES_MAX)
         self._answers = Messages(self._on_answer, self._on_answer_bytes, limits.RESPONSE_HEAD_BYTES_MAX)
         self._interim = False
         """The answer that has begun is followed by another one to the same request."""
@@ -144,17 +146,22 @@ class Exchanges:
             except Opaque:
                 if messages is self._requests and self.keyed:
                     raise
+                if messages is self._requests and len(messages.partial_head) > HEAD_BYTES_MAX:
+                    self.later = messages.take_rest()
                 self._reads_requests &= messages is self._answers
-                self.opaque = True
-                self._on_opaque()
+                self._turn_opaque()
+
+    def _turn_opaque(self) -> None:
+        self.opaque = True
+        self._on_opaque()
 
     def _on_request(self, head: Head) -> int:
         if head.keyed and (self.awaited or self.opaque):
             raise Wait
+        if not self.opaque and len(self.awaited) == limits.PIPELINED_REQUESTS_MAX:
+            self._turn_opaque()  # too many to keep; keys are still looked for
         if self.opaque:
             return head.length or 0
-        if len(self.awaited) == limits.PIPELINED_REQUESTS_MAX:
-            raise Opaque("too many to keep")
         self.awaited.append(Request(head))
         self.last |= head.closes
         return head.length or 0

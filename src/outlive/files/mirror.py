@@ -80,6 +80,7 @@ class Mirror:
     def _open(self) -> None:
         """Stand where the image was stored."""
         self._directory.mkdir(parents=True, exist_ok=True)
+        self._discarded = False
         self.stored = _load(self._directory / "place") or self._origin
         self.image = Image(self._directory, self.stored.base.index)
         self.reign, self._membership = self.stored.reign, self.stored.membership
@@ -107,7 +108,12 @@ class Mirror:
         place = Position(
             self._ordering.base_at(self.point), self._membership, self.reign, self.log_bytes, self.next_cut
         )
-        await asyncio.to_thread(self._store, place)
+        try:
+            await asyncio.to_thread(self._store, place)
+        except ImageBroken:
+            if self._discarded:
+                return  # the replica is ending, and must say why it discarded the image
+            raise
         self.stored = place
         await asyncio.to_thread(self.image.forget, place.base.index)
 
@@ -125,6 +131,7 @@ class Mirror:
 
     def discard(self) -> None:
         """Have the next start begin without an image: the log leads to one, or a peer has one."""
+        self._discarded = True
         remove_tree(self.old)
         self._directory.rename(self.old)
         fsync_path(self._directory.parent)

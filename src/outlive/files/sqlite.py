@@ -20,6 +20,7 @@ Format", section 2).
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import struct
 from typing import NamedTuple
@@ -33,6 +34,9 @@ HEADER = struct.Struct(">8I")
 FRAME = struct.Struct(">6I")
 _INDEX = struct.Struct("=16xI12x8s8x")
 """The wal-index begins with this twice: how many frames are committed, in the machine's byte order, and their salts."""
+_IN_USE_BYTE = 128
+_LOCK = struct.Struct("hhqqi4x")
+"""`struct flock`, see fcntl(2)."""
 _MAGIC = (0x377F0682, 0x377F0683)
 
 
@@ -100,6 +104,17 @@ class WalFollower:
         if self._header.owns(after, committed=True):
             return None  # it has no salts, and nothing tells any more whether it was committed
         return None if self._is_long(header, HEADER.size) else [*self._fold(), *self._begin(header)]
+
+    def is_in_use(self) -> bool:
+        """Say whether SQLite has the database open: each of its processes locks one byte of the wal-index."""
+        try:
+            with open(self._place + b"-shm", "rb", buffering=0) as index:
+                found = fcntl.fcntl(
+                    index, fcntl.F_OFD_GETLK, _LOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, _IN_USE_BYTE, 1, 0)
+                )
+        except FileNotFoundError:
+            return False
+        return bool(_LOCK.unpack(found)[0] != fcntl.F_UNLCK)
 
     def _last_committed(self) -> bytes | None:
         """Return the frame before `_committed`, whose checksum covers all before it; None if it is missing.
