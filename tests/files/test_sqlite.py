@@ -310,7 +310,7 @@ for line in sys.stdin:
 
 def test_a_connection_for_each_request_costs_no_comparison(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     pair = make()
-    command = [sys.executable, "-c", VISITS, pair.root / "notes.db"]
+    command = [sys.executable, "-c", VISITS, str(pair.root / "notes.db")]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as service:
         assert service.stdin is not None
         assert service.stdout is not None

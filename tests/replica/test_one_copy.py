@@ -15,6 +15,7 @@ from outlive import limits
 from outlive.protocols.fields import HttpLimits
 from outlive.replica import one_copy
 from outlive.replica.apply import Applier
+from outlive.replica.halts import Ruling
 from outlive.replica.one_copy import OneCopy
 from outlive.replica.reads import READ_LOST, Read, Reads
 from outlive.replica.upstream import Upstream
@@ -70,7 +71,7 @@ class Readers(Three):
 
     async def differ(self) -> None:
         self.views[ONE].disown(1, b"", "a place in its state", equal_until=0)
-        await until(lambda: all(view.rulings.halting for view in self.views.values()))
+        await until(lambda: all(view.rulings.unable for view in self.views.values()))
 
 
 @pytest.fixture
@@ -91,6 +92,9 @@ async def three(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
 
 async def test_the_oldest_copy_answers_once_copies_may_differ(three: Readers) -> None:
     assert await three.readers() == [1, 2, 3]
+    for view in three.views.values():
+        view.rulings.halts.begin(2, Ruling(2, "differs"))
+    assert await three.readers() == [1, 2, 3], "a request is set aside, and they are equal without it"
     await three.differ()
     assert await three.readers() == [2, 2, 2]
     assert await three.read(ONE, ReadMode.STALE) is None

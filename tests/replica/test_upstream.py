@@ -201,7 +201,15 @@ async def test_a_malformed_answer_to_an_ordered_call_may_finish(
     assert len(sent) == 20
 
 
-async def test_but_not_for_ever(service: TinyService) -> None:
+async def test_the_wait_for_its_end_is_not_held_against_the_service(service: TinyService) -> None:
+    service.answer = raw(b"HTTP/1.1 200 OK\r\nno field\r\n")
+    one = Upstream(service.address, HttpLimits(), 1, seconds_max=upstream.FINISH_SECONDS / 2)
+    one.lets_finish = True
+    assert await fate(one, POST) is Fate.MALFORMED
+    await one.close()
+
+
+async def test_a_malformed_answer_may_not_go_on_for_ever(service: TinyService) -> None:
     async def endless(request: Request, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\nno field\r\n")
         while not writer.is_closing():

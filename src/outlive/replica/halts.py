@@ -51,6 +51,11 @@ class Halts:
         """Return why all writes are refused; None if they are not."""
         return next((halt.ruling for halt in self._all if halt.is_in_force), None)
 
+    @property
+    def copies_differ(self) -> bool:
+        """Whether they may. If only a request was set aside, they are equal again without it."""
+        return any(halt.is_in_force and halt.ruling.since for halt in self._all)
+
     def of(self, index: Index) -> Ruling | None:
         """Return because of what the command at `index` is refused, None if it is not."""
         return next((halt.ruling for halt in self._all if halt.first <= index <= halt.last), None)

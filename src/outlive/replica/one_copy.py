@@ -123,9 +123,7 @@ class OneCopy:
 
     @property
     def _copies_differ(self) -> bool:
-        """Whether they may. If only a request was set aside, they are equal again without it."""
-        halt = self._majority.rulings.halting
-        return halt is not None and bool(halt.since)
+        return self._majority.rulings.halts.copies_differ
 
     def _oldest(self) -> ReplicaId:
         offers = [(heard.since_ms, peer) for peer, heard in self._offers.items()]

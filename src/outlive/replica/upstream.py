@@ -141,11 +141,12 @@ class Connection(asyncio.Protocol):
         """
         if self._parser.in_events and self._events_seen_at < self.moved_at:
             self._events_seen_at = now
+        worked = (now if self._finishing is None else self._received_at) - self.moved_at
         if self._finishing is not None and now - max(self._received_at, self.moved_at) > FINISH_SECONDS:
             self._finish(self._finishing)
         elif self._parser.in_events and now - self._events_seen_at > events_seconds_max:
             self._fail(CallFailed(Fate.ENDLESS, "server-sent events go on"))
-        elif self._calls and now - self.moved_at > seconds_max:
+        elif self._calls and worked > seconds_max:
             self._fail(CallFailed(Fate.SILENT, f"no answer in {seconds_max:g} s"))
         elif not self._calls and now - self.moved_at > limits.SERVICE_IDLE_SECONDS_MAX:
             self.abort()

@@ -61,6 +61,8 @@ def test_a_second_init_fits_the_running_cluster_unless_it_is_another_project(
     assert (home / "server/etc/outlive/project/tls/ca.pem").read_bytes() == authority
     assert tomllib.loads((home / "server/etc/outlive/project/outlive.toml").read_text())["command"] == ["false"]
     assert not [*directory.glob("b.*")]
+    renamed = outlive("machines", "init", "--name", "shop", "--dir", str(directory), "a=x", "--", "true")
+    assert "belongs to cluster project" in renamed.err
     (other := home / "other" / "project").mkdir(parents=True)
     monkeypatch.chdir(other)
     assert "give another --name" in outlive("machines", "init", "a=x", "--", "true").err

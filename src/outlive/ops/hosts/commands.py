@@ -93,8 +93,9 @@ def init(
     directory = _directory(directory, name)
     if not (directory / archives.PLAN).exists():
         tls.init(directory, name, ())
-    elif (owner := archives.load(directory).workdir) != plan.workdir:
-        raise Misuse(f"the cluster of {owner} has this name - {directory}", "give another --name")
+    elif ((old := archives.load(directory)).name, old.workdir) != (name, plan.workdir):
+        what = f"belongs to cluster {old.name} of {old.workdir} - {directory}"
+        raise Misuse(what, "give another --name and --dir; to change that cluster, run this there, with its name")
     print(*archives.write(plan, directory, hosts), sep="\n")
     units = f"outlive-{name}" + f" outlive-{name}-address" * bool(address)
     url = f"https://{join_address(next(iter(hosts.values())), run.admin_port)}"
