@@ -22,6 +22,7 @@ async def door() -> AsyncIterator[Door]:
         Route("/stale", Mode.STALE),
         Route("/pass", Mode.PASS),
         Route("/get", Mode.ORDERED),
+        Route("/head", Mode.ORDERED, methods=("GET", "head")),
     ]
     opened = await open_door(RoutePolicy(routes))
     yield opened
@@ -199,6 +200,25 @@ async def test_a_route_may_require_a_key(door: Door) -> None:
     assert (answer.status, json.loads(answer.body)["code"]) == (400, "key_required")
     assert door.replica.calls == []
     assert (await ask(door, b"POST /pay", b"Idempotency-Key: k", body=b"x")).status == 200
+
+
+async def test_head_is_not_ordered_unless_the_route_names_it(door: Door) -> None:
+    assert (await door.exchange(request(b"HEAD /get", b"Connection: close"))).startswith(b"HTTP/1.1 405 ")
+    assert door.replica.calls == []
+    assert (await door.exchange(request(b"HEAD /head", b"Connection: close"))).startswith(b"HTTP/1.1 200 ")
+
+
+@pytest.mark.parametrize(
+    ("body", "status"),
+    [
+        (b"PUT /a HTTP/1.1\r\nContent-Length: 1\r\n\r\nx", 400),
+        (b"\r\n DELETE\x1c/a\xa0HTTP/1.0 ", 400),
+        (b"GET /get\r\n\r\n", 400),
+        (b'{"match": "GET / HTTP/1.1"}\n', 200),
+    ],
+)
+async def test_a_read_carries_no_request_in_its_body(door: Door, body: bytes, status: int) -> None:
+    assert (await ask(door, b"GET /a", body=body)).status == status
 
 
 # --- out -------------------------------------------------------------------------------------------------------------

@@ -79,6 +79,7 @@ def test_such_a_path_reads_where_no_route_orders_its_method() -> None:
 
 def test_a_route_may_require_a_key() -> None:
     assert ROUTED.match(b"POST", b"/pay/7").key_required
+    assert ROUTED.match(b"POST", b"/./pay/7").key_required
     assert not ROUTED.match(b"POST", b"/other").key_required
 
 

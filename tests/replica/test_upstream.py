@@ -227,6 +227,23 @@ async def test_a_malformed_answer_may_not_go_on_for_ever(service: TinyService) -
     assert troubles == []
 
 
+@pytest.mark.parametrize("ordered", [False, True])
+async def test_what_pythons_own_server_sends_behind_an_answer_is_nobodys(
+    service: TinyService, connect: Connect, ordered: bool
+) -> None:
+    async def body_after_204(request: Request, writer: asyncio.StreamWriter) -> None:
+        service.answer = raw(http(b"true"))
+        writer.write(b"HTTP/1.1 204 No Content\r\nServer: BaseHTTP/0.6 Python/3.11.7\r\n\r\n")
+        await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.1)
+        writer.write(http(b"forged"))
+
+    service.answer = body_after_204
+    one = connect(service)
+    one.lets_finish = ordered
+    await ask(one)
+    assert await ask(one) == Outcome(200, b"", b"true")
+
+
 def fates(answers: list[upstream.Answer]) -> list[Fate]:
     return [answer.fate for answer in answers if isinstance(answer, CallFailed)]
 

@@ -41,6 +41,10 @@ _REQUEST_ID = re.compile(rb"[0-9a-f]{32}")
 _READ_MODES = {Mode.READ: ReadMode.LINEARIZABLE, Mode.STALE: ReadMode.STALE, Mode.PASS: ReadMode.PASS}
 _JSON = b"Content-Type: application/json\r\nCache-Control: no-store\r\n"
 _ALLOW = b"Allow: GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS\r\n"
+_REQUEST_LINE = re.compile(rb"[^!-~]*+(?:GET[^!-~]|[^\n]*HTTP/[0-9.]++[^\n!-~]*+(?:\n|\Z))")
+_NO_HEAD = problem(405, "method_not_allowed", "HEAD is not taken where GET changes something", "Send GET.")
+_ORDERED_HEAD = Outcome(405, b"Allow: GET\r\n" + _NO_HEAD.head, _NO_HEAD.body)
+"""Its answer ends with the head, while the handler may go on. That would be cut off elsewhere at each copy."""
 
 
 class Desk(Protocol):
@@ -190,10 +194,14 @@ def _hides_a_write(request: Request) -> bool:
 
 
 def _refuse(request: Request, route: Route) -> Outcome | None:
-    """Return the refusal of a request whose fields for us make no sense, or None."""
+    """Return the refusal of a request that makes no sense or could part the copies, or None."""
     values = request.values
     if _hides_a_write(request):
         return _bad_field("A field that overrides the method with an unsafe one is taken with POST alone.")
+    if request.method == b"HEAD" and route.mode is Mode.ORDERED and "HEAD" not in map(str.upper, route.methods):
+        return _ORDERED_HEAD
+    if request.body and request.method in SAFE_METHODS and _REQUEST_LINE.match(request.body):
+        return _bad_field("The body of a read begins like a request. A service that does not read it might execute it.")
     if b"idempotency-key" not in values:
         if route.key_required and route.mode is Mode.ORDERED:
             return problem(400, "key_required", "An Idempotency-Key is required", "Send one, and the same on a retry.")

@@ -68,8 +68,9 @@ class RoutePolicy:
         path = target.partition(b"?")[0]
         decoded = unquote_to_bytes(path)
         if _TWOFOLD.search(path) or _TWOFOLD.search(decoded):
-            ordered = (methods for _, methods, route in self._routes if route.mode is Mode.ORDERED)
-            return _ORDERED if any(not methods or method in methods for methods in ordered) else default
+            possible = (route for _, methods, route in self._routes if not methods or method in methods)
+            ordered = [route for route in possible if route.mode is Mode.ORDERED]
+            return max(ordered, key=lambda route: route.key_required, default=default)
         for pattern, methods, route in self._routes:
             if (not methods or method in methods) and pattern.fullmatch(decoded):
                 return route

@@ -31,8 +31,9 @@ BODILESS_METHODS = frozenset((*SAFE_METHODS, b"DELETE"))
 """Services may not read a body that comes with these, and then execute it as the next request."""
 FINISH_SECONDS = 1.0
 """Where nothing tells when the service is done with a call, it is once nothing has come for so long."""
-_LEAVES_BODIES = re.compile(rb"^server: .* Python/[0-9.]+\r$", re.IGNORECASE | re.MULTILINE)
-"""Python's `http.server` takes a body that its handler has not read for the start of the next call."""
+_LOOSE_FRAMING = re.compile(rb"^server: .* Python/[0-9.]+\r$", re.IGNORECASE | re.MULTILINE)
+"""Python's `http.server` leaves framing to its handlers, so its connections are used once. A body that one has not read
+would begin the next call, and one that it sends with a 204 the next answer."""
 
 
 class Fate(enum.Enum):
@@ -182,15 +183,16 @@ class Connection(asyncio.Protocol):
                     self._fail(CallFailed(Fate.LOST, "a refusal that ends the connection may be of a later call"))
                     return
                 self.moved_at = self._loop.time()
-                if self._may_have_left_body(outcome) and self._transport is not None:
+                if self._may_go_on(outcome) and self._transport is not None:
                     self._let_finish(outcome)
-                    # Whatever it makes of that body comes before the next call then, at all copies.
+                    # Whatever it makes of an unread body comes before the next call then, at all copies.
                     with contextlib.suppress(OSError):
                         self._transport.write_eof()
                     return
                 # After a failure many a service closes without saying so (uvicorn): a call sent there would be lost.
                 # Others refuse without reading the body (http.server), and take it for the start of the next call.
                 spoiled = self._sent_last or outcome.status >= (400 if self._sent_body else 500)
+                spoiled = spoiled or bool(_LOOSE_FRAMING.search(outcome.head))
                 ending = (spoiled and len(self._calls) == 1) or not self._parser.keep_alive
                 if ending and self._transport is not None:
                     self._transport.close()
@@ -206,10 +208,10 @@ class Connection(asyncio.Protocol):
             else:
                 self._fail(failed)
 
-    def _may_have_left_body(self, outcome: Outcome) -> bool:
-        if not (self._lets_finish and self._sent_body and len(self._calls) == 1):
+    def _may_go_on(self, outcome: Outcome) -> bool:
+        if not (self._lets_finish and len(self._calls) == 1):
             return False
-        return bool(_LEAVES_BODIES.search(outcome.head) and (self._parser.keep_alive or self._parser.take_rest()))
+        return bool(_LOOSE_FRAMING.search(outcome.head) and (self._parser.keep_alive or self._parser.take_rest()))
 
     def _let_finish(self, answer: Answer) -> None:
         self._finishing, self._received_at, self._sent_last = answer, self._loop.time(), True
