@@ -115,7 +115,7 @@ class Executor:
         self._numbers = itertools.count()
         """Of updates."""
         self._capture: Capture | None = None
-        self._warnings = Warnings(places.work, places.shown)
+        self.warnings = Warnings(places.work, places.shown)
         self._progress = asyncio.Event()
         """Set when more of the log was applied."""
         mirror.on_progress = self._progress.set
@@ -378,7 +378,7 @@ class Executor:
 
     async def _watch_open_files(self, capture: Capture) -> None:
         while True:
-            await asyncio.to_thread(lambda: self._warnings.check(self._processes.pids()))
+            await asyncio.to_thread(lambda: self.warnings.check(self._processes.pids()))
             await asyncio.sleep(OPEN_FILES_SECONDS)
             await asyncio.to_thread(capture.unreported.find_open)
 

@@ -22,7 +22,7 @@ PASSING = re.compile("/(tmp|var/tmp|run|dev|proc|sys)/")
 IPV4_MAPPED = "::ffff:"
 NAMED_MAX = 20
 """A service may open a new file for each request."""
-ELSEWHERE = "have it write to {files}, or name the directory that it writes to with --files"
+ELSEWHERE = "have it write to {files}, or to the relative path that --files names: an absolute one leads past its copy"
 HIDDEN = "a process of the service can't be inspected: what it writes by mmap would be lost with its machine"
 PAST_US = "have it listen at 127.0.0.1: what it answers by this way may be lost with its machine"
 _LAST_STANDARD_STREAM = 2
@@ -35,12 +35,15 @@ class Warnings:
         self._work = work
         self._shown = shown
         self._named: set[str] = set()
+        self.files: list[str] = []
+        """The first of the files that were named."""
 
     def check(self, pids: Collection[int]) -> None:
         """Look at these processes. Blocks for some milliseconds."""
         if len(self._named) >= NAMED_MAX:
             return
         files, addresses = strays(pids, self._work, self._shown), open_addresses(pids)
+        self.files = [*self.files, *sorted(files - self._named)][:NAMED_MAX]
         for file in sorted(files - self._named):
             log.warning("the service writes a file that is not replicated", file=file, hint=ELSEWHERE)
         for address in sorted(addresses - self._named):

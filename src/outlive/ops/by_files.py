@@ -140,6 +140,7 @@ class ByFiles:
             "lag": max(0, self._ordering.status().last_index - mirror.index),
             "state_mode": "files",
             "executes": self._copy.executor.gate is not None,
+            "not_replicated": self._copy.executor.warnings.files if self._copy.executor.gate else [],
             "app_pid": service.pid,
             "service_restart_wanted": service.restart_wanted,
             "restarts": service.restarts,

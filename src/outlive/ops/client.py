@@ -59,7 +59,7 @@ def ask(
         answer = response.read(bytes_max + 1)
     except (OSError, http.client.HTTPException) as error:
         kind = NetworkRefused if isinstance(error, ConnectionRefusedError) else Unanswered
-        hint = WRONG_TLS if isinstance(error, ssl.SSLError) else "see whether it lives with `outlive status`"
+        hint = WRONG_TLS if isinstance(error, ssl.SSLError) else "see whether it runs, or ask another replica"
         raise kind(f"no answer: {error} - {url}", hint) from error
     finally:
         connection.close()

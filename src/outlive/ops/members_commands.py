@@ -108,7 +108,8 @@ def rescue(
         raise Misuse("which replica survives? - command line", "name one of this run, or give --config, not both")
     if config_file is not None:
         done = _rescue(config_file)
-        print(f"rescued; set epoch = {done.epoch} in {config_file}, then start it", file=sys.stderr)
+        edit = f"unless `outlive serve` runs it, first set epoch = {done.epoch} in {config_file}"
+        print(f"rescued, so start it; {edit}", file=sys.stderr)
         return
     directory = run_directory(data_dir)
     directory.claim()

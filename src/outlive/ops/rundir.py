@@ -268,7 +268,8 @@ class RunDirectory:
                 f"this verb is for `outlive run` - {self.path}", "on a host, use systemctl or kubectl for that"
             )
         raise NetworkRefused(
-            f"no run is going on - {self.path}", "start one with `outlive run`, or name its --data-dir"
+            f"no run is going on - {self.path}",
+            "start one with `outlive run`, or name its --data-dir; on a server, go to /etc/outlive/NAME",
         )
 
     def is_held(self) -> bool:

@@ -145,7 +145,10 @@ def troubles(rows: Sequence[Row]) -> list[str]:
 def doubts(rows: Sequence[Row]) -> list[str]:
     """What an operator has to look at, though it may be as it should."""
     lacks = dict.fromkeys(filter(None, (row.get("may_lack") for row in rows)))
-    return [f"the service may lack some of its snapshot, unless that is a migration: {why}" for why in lacks]
+    lines = [f"the service may lack some of its snapshot, unless that is a migration: {why}" for why in lacks]
+    if files := ", ".join(dict.fromkeys(file for row in rows for file in row.get("not_replicated", ()))):
+        lines.append(f"the service writes files that are not replicated, and are lost with their machine: {files}")
+    return lines
 
 
 def message(line: str, head: str, body: bytes) -> str:

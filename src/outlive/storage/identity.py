@@ -221,7 +221,8 @@ def _check_marker(directory: Path, marker: _Marker, identity: Identity, mode: Mo
         what = f"{directory}: its log was ordered by {owner.consensus}, not by {identity.consensus}"
         raise IdentityRefused(what, f'set consensus = "{owner.consensus}": a cluster keeps the one it was made with')
     if marker.mode is not mode:
-        raise IdentityRefused(f"{directory}: was used with storage {marker.mode}, not {mode}", _REJOIN)
+        hint = f'set storage = "{marker.mode}": a cluster keeps the one it was made with'
+        raise IdentityRefused(f"{directory}: was used with storage {marker.mode}, not {mode}", hint)
     if mode is Mode.MEMORY:
         raise IdentityRefused(f"{directory}: memory-mode replica voted here and forgot its votes", _REJOIN)
     if marker.initialised and not has_store:

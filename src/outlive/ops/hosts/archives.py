@@ -55,6 +55,22 @@ def load(directory: Path) -> Plan:
         raise Misuse(f"no plan - {directory}", "name the --dir that `outlive machines init` wrote") from error
 
 
+def refuse_misfit(plan: Plan, directory: Path) -> None:
+    """Raise Misuse unless the cluster whose plan is in this directory can go on by the new one."""
+    old = load(directory)
+    if (old.name, old.workdir) != (plan.name, plan.workdir):
+        what = f"belongs to cluster {old.name} of {old.workdir} - {directory}"
+        raise Misuse(what, "give another --name and --dir; to change that cluster, run this there, with its name")
+    before, now = (
+        {"storage": run.storage, "consensus": run.consensus, "files": bool(run.files)} for run in (old.run, plan.run)
+    )
+    if changed := [key for key in now if now[key] != before[key]]:
+        what = (
+            f"a cluster keeps its `{changed[0]}`, which was {getattr(old.run, changed[0]) or 'not set'} - {directory}"
+        )
+        raise Misuse(what, "set it as before; if no server has started yet, delete that directory")
+
+
 def write(plan: Plan, directory: Path, new: Iterable[str]) -> list[Path]:
     """Write the plan and every archive; return those. The hosts of `new` labels get a certificate first."""
     for label in new:

@@ -91,11 +91,10 @@ def init(
         redirect=redirect,
     )
     directory = _directory(directory, name)
-    if not (directory / archives.PLAN).exists():
+    if (directory / archives.PLAN).exists():
+        archives.refuse_misfit(plan, directory)
+    else:
         tls.init(directory, name, ())
-    elif ((old := archives.load(directory)).name, old.workdir) != (name, plan.workdir):
-        what = f"belongs to cluster {old.name} of {old.workdir} - {directory}"
-        raise Misuse(what, "give another --name and --dir; to change that cluster, run this there, with its name")
     print(*archives.write(plan, directory, hosts), sep="\n")
     units = f"outlive-{name}" + f" outlive-{name}-address" * bool(address)
     url = f"https://{join_address(next(iter(hosts.values())), run.admin_port)}"
@@ -119,6 +118,9 @@ def update(
     new = _hosts(hosts) if hosts else {}
     named = _hosts([f"{label}={host}" for label, host in (plan.hosts | new).items()])
     print(*archives.write(msgspec.structs.replace(plan, hosts=named), directory, new), sep="\n")
+    for label, host in new.items():
+        before = plan.hosts.get(label)
+        print(f"{label}: {host} " + (f"takes the place of {before}" if before else "is one more"), file=sys.stderr)
     if new:
         print("every server needs its new archive: unpack it, and restart one at a time", file=sys.stderr)
 

@@ -90,6 +90,8 @@ def _refuse_misfit(host: HostConfig, own: Row, seated: Sequence[Row]) -> None:
     for row in seated:
         if (consensus := row.get("consensus", own["consensus"])) != own["consensus"]:
             raise Misuse(f"the cluster orders by {consensus}", "give this host the same `consensus`")
+        if (storage := row.get("storage", own["storage"])) != own["storage"]:
+            raise Misuse(f"the cluster's storage is {storage}", "give this host the same `storage`")
         if 0 < len(row["hosts"]) < 3 and host.name not in row["hosts"]:
             what = f"{row['host']} does not list this host, so it would found a second cluster if it lost its disk"
             raise Misuse(what, NEW_SETTINGS)

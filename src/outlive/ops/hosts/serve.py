@@ -72,7 +72,7 @@ class Host:
                 self._put_aside("app", "place")  # a `contract` service would be believed, with another history
             self._layout, self._served = settings.lay_out(self._run, self._seat)
         self._facts = {"version": __version__, "rules": self._served.rules, "hosts": self._run.host.hosts}
-        self._facts["consensus"] = self._run.consensus
+        self._facts |= {"consensus": self._run.consensus, "storage": self._run.storage}
 
     async def live(self) -> int:
         """Join if need be, and serve."""
