@@ -202,6 +202,11 @@ async def test_a_route_may_require_a_key(door: Door) -> None:
     assert (await ask(door, b"POST /pay", b"Idempotency-Key: k", body=b"x")).status == 200
 
 
+async def test_a_post_that_is_routed_as_a_read_hides_no_write(door: Door) -> None:
+    assert (await ask(door, b"POST /stale", b"X-HTTP-Method-Override: DELETE")).status == 400
+    assert (await ask(door, b"POST /stale", b"X-HTTP-Method-Override: GET")).status == 200
+
+
 async def test_head_is_not_ordered_unless_the_route_names_it(door: Door) -> None:
     assert (await door.exchange(request(b"HEAD /get", b"Connection: close"))).startswith(b"HTTP/1.1 405 ")
     assert door.replica.calls == []

@@ -293,6 +293,14 @@ def test_a_link_by_its_whole_path_leads_to_the_same_file_elsewhere(place: Path) 
     assert (other / "deep" / "current").rename(other / "moved").resolve() == (other / "a").resolve()
 
 
+def test_the_text_of_a_link_is_kept_to_the_letter(place: Path) -> None:
+    texts = {"short": "https://example.com/./docs/", "long": "a//" * 100}
+    for name, text in texts.items():
+        os.symlink(text, place / name)
+    restore(DirectoryDriver(place), captured(DirectoryDriver(place)))
+    assert {name: os.readlink(place / name) for name in texts} == texts
+
+
 def test_a_link_out_of_the_directory_is_no_state(place: Path) -> None:
     """It could not be put back, and by then the log would be gone."""
     (place / "config").symlink_to("../config")

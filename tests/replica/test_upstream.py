@@ -255,6 +255,15 @@ async def test_an_answer_that_ends_with_the_connection(service: TinyService, con
     assert await ask(one) == Outcome(200, b"", b"all of it")
 
 
+async def test_it_is_not_whole_if_we_ended_that(service: TinyService, connect: Connect) -> None:
+    service.answer = raw(b"HTTP/1.0 200 OK\r\n\r\nhalf of")
+    one = connect(service)
+    asking = asyncio.create_task(fate(one))
+    await until(lambda: any(connection._parser.recognised for connection in one._full))
+    one.reset()
+    assert await asking is Fate.BROKEN
+
+
 async def test_a_service_that_closes_after_each_answer_is_connected_to_anew(
     service: TinyService, connect: Connect
 ) -> None:

@@ -14,6 +14,7 @@ import fnmatch
 import glob
 import itertools
 import json
+import os
 import re
 import sqlite3
 import time
@@ -110,7 +111,7 @@ def _of_directories(one: Path, other: Path) -> Iterator[Difference]:
 
 def _kind(path: Path, root: Path) -> str:
     if path.is_symlink():
-        return f"link to {str(path.readlink()).removeprefix(str(root.absolute()))}"
+        return f"link to {os.readlink(path).removeprefix(str(root.absolute()))}"
     return "directory" if path.is_dir() else "file" if path.exists() else ""
 
 

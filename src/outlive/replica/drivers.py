@@ -353,7 +353,7 @@ def _set_attributes(path: Path, member: tarfile.TarInfo) -> None:
 
 def _target(link: Path, root: Path) -> str:
     """Return where a link leads, so that it does in another directory too. Raises Misbehaviour if that is elsewhere."""
-    target = str(link.readlink())
+    target = os.readlink(link)  # pathlib would tidy it, and some services keep data there
     if not Path(os.path.realpath(link)).is_relative_to(os.path.realpath(root)):
         raise Misbehaviour(
             f"the state holds a link out of its directory, to {target!r}", "have the service copy the file"

@@ -94,6 +94,7 @@ class Connection(asyncio.Protocol):
         """When the connection last came into use, or brought an answer."""
         self._events_seen_at = float("-inf")
         """When the answer under way was first seen to be a stream of events."""
+        self._aborted = False
         self._used = False
         """It has brought an answer."""
         self._sent_body = False
@@ -153,7 +154,8 @@ class Connection(asyncio.Protocol):
             self.abort()
 
     def abort(self) -> None:
-        """Drop the connection; calls on it fail as LOST."""
+        """Drop the connection; calls on it fail."""
+        self._aborted = True
         if self._transport is not None:
             self._transport.abort()
 
@@ -247,10 +249,10 @@ class Connection(asyncio.Protocol):
             self._fail(CallFailed(Fate.BROKEN if self._answering else self._lost, str(error)))
             return
         if outcome is not None and self._calls and not self._may_be_early(outcome):
-            # An answer that ends with its connection looks whole if the service died in the middle of it.
+            # An answer that ends with its connection looks whole if we cut it, or the service died meanwhile.
             # A refusal may end by a reset, as chance has it: the service has not read all of the body (Node).
-            broken = (exc is not None and outcome.status < 400) or self._is_dying()
-            self._calls.popleft()(CallFailed(Fate.BROKEN, "the service ended while it answered") if broken else outcome)
+            broken = (exc is not None and outcome.status < 400) or self._aborted or self._is_dying()
+            self._calls.popleft()(CallFailed(Fate.BROKEN, "the answer was cut off") if broken else outcome)
             self._used = True  # what was called behind that was not cut off
         self._fail(CallFailed(self._lost, "the service closed the connection without an answer"))
 
