@@ -337,6 +337,8 @@ async def test_options_may_go_only_so_far(door: Door) -> None:
         b"/a;x/..;y/state;z=1",
         b"/state;a%2Fb",
         b"/a%3F/../state",
+        b"/a%2fb/../state",
+        b"/a%5cb/%2e%2e/state",
     ],
 )
 async def test_private_paths_are_reached_by_no_disguise(target: bytes) -> None:

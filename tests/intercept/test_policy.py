@@ -39,6 +39,8 @@ def test_all_others_are_ordered(method: bytes) -> None:
         (b"GET", b"/incr", Mode.ORDERED),
         (b"HEAD", b"/incr", Mode.ORDERED),
         (b"GET", b"/incr?health", Mode.ORDERED),
+        (b"GET", b"/Incr/", Mode.ORDERED),
+        (b"POST", b"/Search/", Mode.ORDERED),
         (b"GET", b"/users/7/avatar", Mode.STALE),
         (b"GET", b"/users/7/8/avatar", Mode.READ),
         (b"GET", b"/users//avatar", Mode.ORDERED),

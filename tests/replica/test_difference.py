@@ -192,6 +192,19 @@ def test_the_table_and_row_that_differ_are_named(pair: Pair) -> None:
     ]
 
 
+def test_rowids_count_where_a_table_has_them(pair: Pair) -> None:
+    for place, rowid in zip(pair.places, (1, 2), strict=True):
+        with closing(sqlite3.connect(place / "app.db", isolation_level=None)) as database:
+            database.executescript("CREATE TABLE links (url); CREATE TABLE tags (name PRIMARY KEY) WITHOUT ROWID")
+            database.execute("INSERT INTO links (rowid, url) VALUES (?, 'a')", (rowid,))
+    assert [str(found) for found in pair.of_directories()] == ["app.db, table links, row 1, column rowid"]
+
+
+def test_digits_count_that_a_float_does_not_hold(pair: Pair) -> None:
+    found = pair.of(b"[1.50, 1234.123456789012345678]", b"[1.5, 1234.1234567890124]")
+    assert [str(place) for place in found] == ["/1"]
+
+
 def test_a_row_or_a_table_more_is_a_difference(pair: Pair) -> None:
     filled(pair.places[0], ["a"])
     filled(pair.places[1], ["a", "b"])

@@ -165,11 +165,17 @@ class Front:
             return problem(508, "loop_detected", "The request came back", "A service must not call its own front door.")
         if request.target.startswith(_RESERVED_PATH):
             return self._answer_reserved(request)
-        if self._private and self._private & _readings(request.target):
+        if self._private and self._may_be_private(request.target):
             return problem(403, "private_path", "This path is not for clients", "It serves the replication alone.")
         if request.method == b"OPTIONS" and int(request.values.get(b"max-forwards", b"1")) == 0:
             return Outcome(200, _ALLOW, b"")
         return None
+
+    def _may_be_private(self, target: bytes) -> bool:
+        """Services differ in what a ".." takes back, so with one of those the last name of a private path is enough."""
+        names = _SEPARATORS.split(unquote_to_bytes(target.partition(b"?")[0]).lower())
+        climbs = b".." in names and any(posixpath.basename(path) in names for path in self._private)
+        return climbs or not self._private.isdisjoint(_readings(target))
 
     def _answer_reserved(self, request: Request) -> Outcome:
         if request.method not in (b"GET", b"HEAD"):
@@ -221,6 +227,7 @@ def _readings(target: bytes) -> set[bytes]:
     return {posixpath.normpath(b"/" + each.lstrip(b"/")).lower() for each in plain}
 
 
+_SEPARATORS = re.compile(rb"[/\\;?]")
 _PARAMETERS = re.compile(rb";[^/]*")
 """Of a segment (RFC 3986 §3.3)."""
 

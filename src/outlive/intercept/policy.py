@@ -7,8 +7,8 @@ the same handler.
 
 Where routes are set, a path that could be understood in two ways (dot segments, doubled or encoded slashes,
 backslashes, path parameters, broken escapes) matches none. It is ordered if any path with its method may be, so that no
-write gets by. Else it reads: an ordered read that answers by chance would stop all writes. Case and a slash at the end
-are the operator's to spell out, if the service takes them for the same.
+write gets by. Else it reads: an ordered read that answers by chance would stop all writes. For the same reason an
+ordered route matches whatever the case, with or without a slash at the end: Express takes those for the same.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class RoutePolicy:
     """The routes of one service; raises `Misuse` for a glob that can't match any path."""
 
     def __init__(self, routes: Sequence[Route] = ()) -> None:
-        self._routes = [(_compile(route.path), _methods(route), route) for route in routes]
+        self._routes = [(_compile(route), _methods(route), route) for route in routes]
 
     def match(self, method: bytes, target: bytes) -> Route:
         """Return the route that decides about a request; `target` is its path, with the query if it has one."""
@@ -77,11 +77,13 @@ class RoutePolicy:
         return default
 
 
-def _compile(glob: str) -> re.Pattern[bytes]:
+def _compile(route: Route) -> re.Pattern[bytes]:
+    glob, lenient = route.path, route.mode is Mode.ORDERED
     if not glob.startswith(("/", "*")):
         raise Misuse(f"route path {glob!r} matches nothing", "begin it with / or with **")
-    parts = re.split(r"(\*\*|\*)", glob)
-    return re.compile("".join([_WILDCARDS.get(part, re.escape(part)) for part in parts]).encode(), re.DOTALL)
+    parts = re.split(r"(\*\*|\*)", glob.removesuffix("/") if lenient else glob)
+    pattern = "".join([_WILDCARDS.get(part, re.escape(part)) for part in parts])
+    return re.compile((f"(?i:{pattern})/?" if lenient else pattern).encode(), re.DOTALL)
 
 
 def _methods(route: Route) -> frozenset[bytes]:

@@ -20,6 +20,7 @@ import sqlite3
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -121,7 +122,7 @@ def _of_files(name: str, one: Path, other: Path) -> Iterator[Difference]:
         return
     try:
         values = _document(one), _document(other)
-    except (ValueError, RecursionError):
+    except (ValueError, ArithmeticError, RecursionError):
         yield from _of_bytes(name, one, other)
     else:
         yield from _of_values(name, *values)
@@ -162,10 +163,18 @@ def _of_databases(name: str, one: Path, other: Path) -> Iterator[Difference]:
                 if made_by and made_by.upper().startswith(b"CREATE VIRTUAL"):
                     continue
                 title = table.decode()
-                query = 'SELECT * FROM "{}"'.format(title.replace('"', '""'))  # noqa: S608 - a name of its own schema
-                yield from _of_rows(f"{name or WHOLE}, table {title}", first.execute(query), second.execute(query))
+                yield from _of_rows(f"{name or WHOLE}, table {title}", _rows(first, title), _rows(second, title))
     except sqlite3.Error:
         yield from _of_bytes(name, one, other)
+
+
+def _rows(database: sqlite3.Connection, table: str) -> sqlite3.Cursor:
+    """Return the rows with their rowids, which a service may use as ids without declaring them."""
+    source = 'FROM "{}"'.format(table.replace('"', '""'))
+    try:
+        return database.execute(f"SELECT *, _rowid_ {source}")
+    except sqlite3.OperationalError:  # WITHOUT ROWID
+        return database.execute(f"SELECT * {source}")
 
 
 def _of_rows(table: str, one: sqlite3.Cursor, other: sqlite3.Cursor) -> Iterator[Difference]:
@@ -174,7 +183,8 @@ def _of_rows(table: str, one: sqlite3.Cursor, other: sqlite3.Cursor) -> Iterator
             yield Difference(table, "the number of its rows", CHANCE)
             return
         if row != match:
-            for (column, *_), ours, theirs in zip(one.description, row, match, strict=True):
+            cells = zip((column for column, *_ in one.description), row, match, strict=True)
+            for column, ours, theirs in dict.fromkeys(cells):  # a primary key may be the rowid
                 if ours != theirs:
                     yield Difference(table, f"row {number}, column {column}", likely_cause(ours, theirs))
 
@@ -186,7 +196,12 @@ def _document(path: Path) -> Any:
     """Return the values in a file. Raises ValueError if it is no JSON, or too much to be held."""
     if path.stat().st_size > limits.DRILL_JSON_BYTES_MAX:
         raise ValueError("too large")
-    return json.loads(path.read_bytes(), parse_constant=str)  # for a NaN does not equal itself
+    return json.loads(path.read_bytes(), parse_float=_exact, parse_constant=str)  # a NaN does not equal itself
+
+
+def _exact(number: str) -> float | str:
+    """Keep as text what has more digits than a float, or a restore that loses them would pass."""
+    return float(number) if Decimal(repr(float(number))) == Decimal(number) else number
 
 
 def _of_values(where: str, one: Any, other: Any) -> Iterator[Difference]:
