@@ -23,8 +23,9 @@ class Service:
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.writers.append(writer)
-        while line := await reader.readline():
-            writer.write(line)
+        with contextlib.suppress(ConnectionResetError):  # its client was cut off
+            while line := await reader.readline():
+                writer.write(line)
         writer.close()
 
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from typing import cast
 
 import pytest
 from tests.files.house import House, Service, rest
 from tests.ordering.cluster import until
 
 from outlive import limits
-from outlive.files.gate import Passage
+from outlive.files.gate import Passage, reset
 
 
 async def test_who_comes_early_waits_for_somebody_to_execute(service: Service, house: House) -> None:
@@ -40,3 +41,29 @@ async def test_a_replica_that_dies_ends_no_answer(service: Service, house: House
     with pytest.raises(ConnectionResetError):
         await reader.read()
     writer.close()
+
+
+@pytest.mark.parametrize("whole", [False, True])
+async def test_the_service_sees_whether_a_client_was_cut_off(house: House, whole: bool) -> None:
+    begun, seen = asyncio.Event(), asyncio.get_running_loop().create_future()
+
+    async def store(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readline()
+        begun.set()
+        try:
+            await reader.read()
+            seen.set_result(True)
+        except ConnectionResetError:
+            seen.set_result(False)
+        writer.close()
+
+    async with await asyncio.start_server(store, "127.0.0.1", 0) as server:
+        house.behind = Passage(server.sockets[0].getsockname())
+        _, writer = await asyncio.open_connection(*house.address)
+        writer.write(b"upload\n")
+        await begun.wait()
+        if whole:
+            writer.close()
+        else:
+            reset(cast("asyncio.Transport", writer.transport))
+        assert await seen == whole

@@ -47,6 +47,23 @@ def test_a_link_to_the_users_own_file_leads_to_the_copy(own: Path) -> None:
     assert os.readlink(image_of(own) / "sub" / "link") == "../file"
 
 
+def test_also_if_its_path_has_another_link_in_it(own: Path, tmp_path: Path) -> None:
+    (tmp_path / "alias").symlink_to(own)
+    (own / "link").symlink_to(tmp_path / "alias" / "file")
+    (own / "around").symlink_to("../own/file")
+    image = image_of(own)
+    assert [os.readlink(image / name) for name in ("link", "around")] == ["file", "file"]
+
+
+def test_a_link_that_stays_inside_keeps_its_text(own: Path) -> None:
+    (own / "releases" / "1").mkdir(parents=True)
+    links = {"current": "releases/1", "conf": "current/../conf", "short": "https://example.com/"}
+    for name, text in links.items():
+        os.symlink(text, own / name)
+    image = image_of(own)
+    assert {name: os.readlink(image / name) for name in links} == links
+
+
 def test_other_links_stay(own: Path) -> None:
     """What they lead to can't come in their place."""
     links = {"nothing": "../nowhere", "device": "/dev/null", "all": "/", "above": str(own.parent)}

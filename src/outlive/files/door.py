@@ -81,8 +81,10 @@ class Door(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         """The client is gone."""
         self.on_gone(self)
-        if self._client is not None:
+        if self._client is not None and self._ended:
             self._client.lose()
+        elif self._client is not None:
+            self._client.break_off()
 
     def abort(self) -> None:
         """Cut the connection."""

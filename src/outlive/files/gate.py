@@ -223,6 +223,12 @@ class Client(asyncio.Protocol):
         self._passage.forget(self)
         self._service.close()
 
+    def break_off(self) -> None:
+        """The client is gone in the middle of what it sent. An orderly end would tell the service that it has all."""
+        if not self._service.is_closing():
+            reset(self._service)
+        self.lose()
+
     def pause(self, *, unread: bool) -> None:
         """The client does not read what it gets, or does again."""
         self._unread = unread
@@ -300,6 +306,11 @@ class Guest(Client):
         super().__init__(passage, transport)
         self._welcome: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._frames = bytearray()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Have the gate see it if this replica dies."""
+        super().connection_made(transport)
+        expect_more(self._service)
 
     async def taken(self) -> bool:
         """Wait for the welcome."""

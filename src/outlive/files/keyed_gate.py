@@ -164,6 +164,10 @@ class Caller(Client):
         if self._note is None or self._left:
             super().lose()
 
+    def break_off(self) -> None:
+        """The client is gone. HTTP tells by itself whether a request is whole, and servers complain of a reset."""
+        self.lose()
+
     def cut(self) -> None:
         """End both connections at once, if the client is still there."""
         self._left = True

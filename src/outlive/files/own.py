@@ -15,6 +15,7 @@ from pathlib import Path
 import msgspec
 import structlog
 
+from outlive.durable import below
 from outlive.errors import IdentityRefused, Misuse, StorageBroken
 from outlive.files.changes import FileChange, Folder, Link, Permit
 from outlive.files.contents import contents
@@ -78,11 +79,12 @@ def _behind(link: Link, above: tuple[bytes, ...]) -> Iterator[FileChange]:
     place = os.path.join(above[-1], link.path)
     end = _end(place, above)
     if end is None:
-        target = _target(place)
-        inside = os.path.commonpath((above[-1], target)) == above[-1]
+        inside = _inside(place, above[-1])
         if not (inside or os.path.exists(place)):
             log.error(LEADS_OUT, link=os.fsdecode(place), hint="remove the link, or make what it leads to")
-        yield Link(link.path, os.path.relpath(target, os.path.dirname(place))) if inside else link
+        text = os.path.normpath(os.path.join(os.path.dirname(link.path), link.target))
+        leaves = os.path.isabs(text) or text.split(b"/")[0] == b".."  # and may come back, but not into a copy
+        yield Link(link.path, os.path.relpath(inside, os.path.dirname(place))) if inside and leaves else link
     elif os.path.isdir(end):
         for change in _contents(end, above):
             if isinstance(change, Permit) and not change.path:
@@ -100,13 +102,17 @@ def _end(place: bytes, above: tuple[bytes, ...]) -> bytes | None:
     So are those that lead to nothing or to a device, and those to what holds the directory itself, as `/` does.
     """
     end = os.path.realpath(place)
-    inside = os.path.commonpath((above[-1], _target(place))) == above[-1]
+    inside = _inside(place, above[-1])
     holds = any(os.path.commonpath((root, end)) == end for root in above)
     return end if (os.path.isdir(end) or os.path.isfile(end)) and not (inside or holds) else None
 
 
-def _target(place: bytes) -> bytes:
-    return os.path.normpath(os.path.join(os.path.dirname(place), os.readlink(place)))
+def _inside(place: bytes, root: bytes) -> bytes | None:
+    """Return where in `root` a link leads; None if it leads out. A ".." behind another link goes up from its end."""
+    head, up, tail = (os.path.join(os.path.dirname(place), os.readlink(place)) + b"/").rpartition(b"/../")
+    target = os.path.normpath(os.path.join(os.path.realpath(head + up), tail.lstrip(b"/")) if up else tail)
+    rest = below(os.fsdecode(target), os.fsdecode(root))
+    return None if rest is None else root + os.fsencode(rest)
 
 
 def _size(root: bytes, above: tuple[bytes, ...] = ()) -> int:
