@@ -125,8 +125,9 @@ def long(request: bytes, size: int) -> list[bytes]:
         [*long(GET, 20_000), KEYED],
         [*long(GET, 100_000), KEYED],
         [GET * (limits.PIPELINED_REQUESTS_MAX + 1), KEYED],
+        [GET * (limits.PIPELINED_REQUESTS_MAX + 1), KEYED[:-2], KEYED[-2:]],
     ],
-    ids=["long", "too long", "after a long one", "after one too long", "after too many"],
+    ids=["long", "too long", "after a long one", "after one too long", "after too many", "in two after too many"],
 )
 def test_no_write_with_a_key_passes_unseen(pieces: list[bytes]) -> None:
     exchanges = Exchanges(lambda: None)

@@ -51,8 +51,10 @@ def test_also_if_its_path_has_another_link_in_it(own: Path, tmp_path: Path) -> N
     (tmp_path / "alias").symlink_to(own)
     (own / "link").symlink_to(tmp_path / "alias" / "file")
     (own / "around").symlink_to("../own/file")
+    (own / "self").symlink_to(".")
+    (own / "by-self").symlink_to("self/../own/file")
     image = image_of(own)
-    assert [os.readlink(image / name) for name in ("link", "around")] == ["file", "file"]
+    assert [os.readlink(image / name) for name in ("link", "around", "by-self")] == ["file"] * 3
 
 
 def test_a_link_that_stays_inside_keeps_its_text(own: Path) -> None:

@@ -285,13 +285,17 @@ def test_the_comparison_of_all_files_mends_a_database_too(make: Make, tmp_path: 
         assert dump(pair.image.files, tmp_path / "opened") == [*database.iterdump()]
 
 
-def test_an_older_log_that_is_written_as_a_plain_file_replaces_the_newer(make: Make, tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["notes.db-wal", "another name"])
+def test_an_older_log_that_is_written_as_a_plain_file_replaces_the_newer(make: Make, tmp_path: Path, name: str) -> None:
     pair = make()
+    (pair.root / "notes.db-wal").touch()
+    if not (pair.root / name).exists():
+        (pair.root / name).hardlink_to(pair.root / "notes.db-wal")
     with contextlib.closing(with_notes(tmp_path / "notes.db")):
         shutil.copy(tmp_path / "notes.db", pair.root)
         log = (tmp_path / "notes.db-wal").read_bytes()
     for version in (log, log[: HEADER.size + 3 * (FRAME.size + 4096)]):
-        (pair.root / "notes.db-wal").write_bytes(version)
+        (pair.root / name).write_bytes(version)
         pair.look()
         assert (pair.image.files / "notes.db-wal").read_bytes() == version
 

@@ -209,6 +209,7 @@ async def test_a_post_that_is_routed_as_a_read_hides_no_write(door: Door) -> Non
 
 async def test_head_is_not_ordered_unless_the_route_names_it(door: Door) -> None:
     assert (await door.exchange(request(b"HEAD /get", b"Connection: close"))).startswith(b"HTTP/1.1 405 ")
+    assert (await door.exchange(request(b"HEAD /head;x", b"Connection: close"))).startswith(b"HTTP/1.1 405 ")
     assert door.replica.calls == []
     assert (await door.exchange(request(b"HEAD /head", b"Connection: close"))).startswith(b"HTTP/1.1 200 ")
 
@@ -224,6 +225,7 @@ async def test_head_is_not_ordered_unless_the_route_names_it(door: Door) -> None
 )
 async def test_a_read_carries_no_request_in_its_body(door: Door, body: bytes, status: int) -> None:
     assert (await ask(door, b"GET /a", body=body)).status == status
+    assert (await ask(door, b"POST /stale", body=body)).status == status
 
 
 # --- out -------------------------------------------------------------------------------------------------------------

@@ -201,8 +201,9 @@ def test_rowids_count_where_a_table_has_them(pair: Pair) -> None:
 
 
 def test_digits_count_that_a_float_does_not_hold(pair: Pair) -> None:
-    found = pair.of(b"[1.50, 1234.123456789012345678]", b"[1.5, 1234.1234567890124]")
-    assert [str(place) for place in found] == ["/1"]
+    long = b"1234.123456789012345678"
+    found = pair.of(b"[1.50, %b, %b, %b]" % (long, long, long), b'[1.5, 1234.1234567890124, %b0, "%b"]' % (long, long))
+    assert [str(place) for place in found] == ["/1", "/3"]
 
 
 def test_a_row_or_a_table_more_is_a_difference(pair: Pair) -> None:

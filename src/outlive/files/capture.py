@@ -119,7 +119,8 @@ class Capture:
         untold = self._add_unreported(changed)
         there, named = self._find(changed), {*changed}
         changed |= dict.fromkeys(self._other_names(changed, there), False)
-        changes: list[Change | Unread] = [*self._read_logs(changed)]
+        closed = self._watch.closed | self._other_names(self._watch.closed, there)
+        changes: list[Change | Unread] = [*self._read_logs(changed, closed)]
         if more := changed.keys() - named:
             there |= self._find(more)
         gone = sorted(path for path in changed if path and path in self._known and path not in there)
@@ -331,7 +332,7 @@ class Capture:
     def _is_followed(self, path: Path) -> bool:
         return path in self._logs or path + LOG in self._logs
 
-    def _read_logs(self, changed: dict[Path, bool]) -> list[Change]:
+    def _read_logs(self, changed: dict[Path, bool], closed: set[Path]) -> list[Change]:
         """Return what is new in the logs. Where one may not tell all, it and its database are to be compared."""
         changes = []
         for log, follower in [*self._logs.items()]:
@@ -339,9 +340,9 @@ class Capture:
             if pair.isdisjoint(changed):
                 continue
             # Whoever has closed the database may not have been SQLite, and may have written past the log.
-            in_doubt = any(changed.get(path) for path in pair) or log.removesuffix(LOG) in self._watch.closed
+            in_doubt = any(changed.get(path) for path in pair) or log.removesuffix(LOG) in closed
             # Each of its connections closes the log, so that counts only where none is left.
-            in_doubt = in_doubt or (log in self._watch.closed and not follower.is_in_use())
+            in_doubt = in_doubt or (log in closed and not follower.is_in_use())
             news = None if in_doubt else follower.look()
             if news is None:
                 self._logs.pop(log).close()

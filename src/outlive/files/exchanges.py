@@ -119,7 +119,7 @@ class Exchanges:
             self.keyed.add(self._requests.take_rest(), ended=True)  # the gate refuses it, and says why
         if self.keyed:
             return bytes(self.keyed.copy or b"") if self.keyed.whole else b""
-        if not self.opaque:
+        if self._reads_requests:
             self._held = self._requests.partial_head
         data = held + data
         return data[: max(0, len(data) - len(self.later) - len(self._held))]

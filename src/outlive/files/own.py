@@ -7,6 +7,7 @@ in the place of its link, and what lies inside is linked by a relative path.
 from __future__ import annotations
 
 import fcntl
+import itertools
 import os
 import shutil
 from collections.abc import Iterator
@@ -82,9 +83,9 @@ def _behind(link: Link, above: tuple[bytes, ...]) -> Iterator[FileChange]:
         inside = _inside(place, above[-1])
         if not (inside or os.path.exists(place)):
             log.error(LEADS_OUT, link=os.fsdecode(place), hint="remove the link, or make what it leads to")
-        text = os.path.normpath(os.path.join(os.path.dirname(link.path), link.target))
-        leaves = os.path.isabs(text) or text.split(b"/")[0] == b".."  # and may come back, but not into a copy
-        yield Link(link.path, os.path.relpath(inside, os.path.dirname(place))) if inside and leaves else link
+        if inside and _leaves(place, above[-1]):
+            link = Link(link.path, os.path.relpath(inside, os.path.dirname(place)))
+        yield link
     elif os.path.isdir(end):
         for change in _contents(end, above):
             if isinstance(change, Permit) and not change.path:
@@ -113,6 +114,14 @@ def _inside(place: bytes, root: bytes) -> bytes | None:
     target = os.path.normpath(os.path.join(os.path.realpath(head + up), tail.lstrip(b"/")) if up else tail)
     rest = below(os.fsdecode(target), os.fsdecode(root))
     return None if rest is None else root + os.fsencode(rest)
+
+
+def _leaves(place: bytes, root: bytes) -> bool:
+    """Say whether the way of a link is outside `root` at some point. It would not come back into a copy."""
+    text = os.readlink(place)
+    steps = itertools.accumulate(text.split(b"/"), os.path.join, initial=os.path.dirname(place))
+    ups = (os.path.realpath(step) for step in steps if step.endswith(b"/.."))
+    return os.path.isabs(text) or any(os.path.commonpath((root, up)) != root for up in ups)
 
 
 def _size(root: bytes, above: tuple[bytes, ...] = ()) -> int:

@@ -4,6 +4,7 @@ whoever comes to execute it; and addresses by which clients could get answers th
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Collection, Iterable
 from pathlib import Path
@@ -36,14 +37,15 @@ class Warnings:
         self._shown = shown
         self._named: set[str] = set()
         self.files: list[str] = []
-        """The first of the files that were named."""
+        """The first of the files that were named, as text that JSON can hold."""
 
     def check(self, pids: Collection[int]) -> None:
         """Look at these processes. Blocks for some milliseconds."""
         if len(self._named) >= NAMED_MAX:
             return
         files, addresses = strays(pids, self._work, self._shown), open_addresses(pids)
-        self.files = [*self.files, *sorted(files - self._named)][:NAMED_MAX]
+        new = (os.fsencode(file).decode(errors="backslashreplace") for file in sorted(files - self._named))
+        self.files = [*self.files, *new][:NAMED_MAX]
         for file in sorted(files - self._named):
             log.warning("the service writes a file that is not replicated", file=file, hint=ELSEWHERE)
         for address in sorted(addresses - self._named):

@@ -190,24 +190,24 @@ class Front:
         return Outcome(200, _JSON, msgspec.json.encode(state))
 
 
-def _hides_a_write(request: Request, route: Route) -> bool:
+def _hides_a_write(request: Request) -> bool:
     """Say whether a field names an unsafe method for a read. Some frameworks heed that even of a GET.
 
     As a read it would change one copy alone. Ordered, any client could stop all writes by a page that shows the time.
     """
     named = ((request.get(name) or b"").upper() for name in METHOD_OVERRIDES if name in request.values)
-    reads = request.method in SAFE_METHODS or route.mode in (Mode.READ, Mode.STALE)
-    return reads and any(method not in SAFE_METHODS and method != request.method for method in named)
+    return any(method not in SAFE_METHODS and method != request.method for method in named)
 
 
 def _refuse(request: Request, route: Route) -> Outcome | None:
     """Return the refusal of a request that makes no sense or could part the copies, or None."""
     values = request.values
-    if _hides_a_write(request, route):
+    reads = request.method in SAFE_METHODS or route.mode in (Mode.READ, Mode.STALE)
+    if reads and _hides_a_write(request):
         return _bad_field("A field that overrides the method with an unsafe one is taken with an ordered POST alone.")
     if request.method == b"HEAD" and route.mode is Mode.ORDERED and "HEAD" not in map(str.upper, route.methods):
         return _ORDERED_HEAD
-    if request.body and request.method in SAFE_METHODS and _REQUEST_LINE.match(request.body):
+    if reads and _REQUEST_LINE.match(request.body):
         return _bad_field("The body of a read begins like a request. A service that does not read it might execute it.")
     if b"idempotency-key" not in values:
         if route.key_required and route.mode is Mode.ORDERED:

@@ -70,7 +70,8 @@ class RoutePolicy:
         if _TWOFOLD.search(path) or _TWOFOLD.search(decoded):
             possible = (route for _, methods, route in self._routes if not methods or method in methods)
             ordered = [route for route in possible if route.mode is Mode.ORDERED]
-            return max(ordered, key=lambda route: route.key_required, default=default)
+            keyed = any(route.key_required for route in ordered)
+            return Route("**", Mode.ORDERED, key_required=keyed) if ordered else default
         for pattern, methods, route in self._routes:
             if (not methods or method in methods) and pattern.fullmatch(decoded):
                 return route

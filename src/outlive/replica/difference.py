@@ -20,7 +20,7 @@ import sqlite3
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
-from decimal import Decimal
+from decimal import Context, Decimal
 from pathlib import Path
 from typing import Any
 
@@ -201,7 +201,8 @@ def _document(path: Path) -> Any:
 
 def _exact(number: str) -> float | str:
     """Keep as text what has more digits than a float, or a restore that loses them would pass."""
-    return float(number) if Decimal(repr(float(number))) == Decimal(number) else number
+    exact = Decimal(number).normalize(Context(prec=len(number)))
+    return float(number) if Decimal(repr(float(number))) == exact else f"\0number {exact}"
 
 
 def _of_values(where: str, one: Any, other: Any) -> Iterator[Difference]:
