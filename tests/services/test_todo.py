@@ -20,6 +20,7 @@ def test_it_is_copied_truly_or_refused_by_name(services: Services) -> None:
                 break
             assert answer.status == 201
             kept.append(json.loads(answer.body))
+    todos.wait_ready()  # a refusal comes before the copies are rebuilt
     kill_in_turn(todos, lambda: states(todos, "/todos") == [kept] * 3)
     assert [path.name for path in project.iterdir() if path.suffix == ".db"] == [], (
         "the user's directory was written to"
