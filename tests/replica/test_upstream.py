@@ -231,11 +231,15 @@ async def test_a_malformed_answer_may_not_go_on_for_ever(service: TinyService) -
 async def test_what_pythons_own_server_sends_behind_an_answer_is_nobodys(
     service: TinyService, connect: Connect, ordered: bool
 ) -> None:
+    used: list[asyncio.StreamWriter] = []
+
     async def body_after_204(request: Request, writer: asyncio.StreamWriter) -> None:
-        service.answer = raw(http(b"true"))
-        writer.write(b"HTTP/1.1 204 No Content\r\nServer: BaseHTTP/0.6 Python/3.11.7\r\n\r\n")
-        await asyncio.wait([asyncio.get_running_loop().create_future()], timeout=0.1)
-        writer.write(http(b"forged"))
+        """That body is late: it comes once the next call has left by the same connection."""
+        if used:
+            writer.write(http(b"forged" if writer in used else b"true"))
+        else:
+            writer.write(b"HTTP/1.1 204 No Content\r\nServer: BaseHTTP/0.6 Python/3.11.7\r\n\r\n")
+        used.append(writer)
 
     service.answer = body_after_204
     one = connect(service)

@@ -12,7 +12,7 @@ from outlive.types import Index
 
 SWITCHING = b"101"
 BODILESS = (b"204", b"304")
-HEAD_BYTES_MAX = 64 * 1024
+HELD_BYTES_MAX = 64 * 1024
 """So much of a request's head is held back. A longer one is cut: passed on unread, it could have a key."""
 
 
@@ -62,7 +62,7 @@ class Exchanges:
         self._asked_again = 0
         """So often since the last answer. The first try of a request with a key counts too."""
         self._on_opaque = on_opaque
-        self._requests = Messages(self._on_request, self._on_request_bytes, HEAD_BYTES_MAX)
+        self._requests = Messages(self._on_request, self._on_request_bytes, HELD_BYTES_MAX)
         self._answers = Messages(self._on_answer, self._on_answer_bytes, limits.RESPONSE_HEAD_BYTES_MAX)
         self._interim = False
         """The answer that has begun is followed by another one to the same request."""
@@ -146,7 +146,7 @@ class Exchanges:
             except Opaque:
                 if messages is self._requests and self.keyed:
                     raise
-                if messages is self._requests and len(messages.partial_head) > HEAD_BYTES_MAX:
+                if messages is self._requests and len(messages.partial_head) > HELD_BYTES_MAX:
                     self.later = messages.take_rest()
                 self._reads_requests &= messages is self._answers
                 self._turn_opaque()

@@ -124,10 +124,7 @@ def _before_start(run: RunConfig) -> list[Finding]:
 def _living(run: RunConfig, at: Listener) -> list[Finding]:
     rows, hint = _cluster(at)["replicas"], "its log says why"
     found = [finding(row["name"], row["state"], hint, ok=row["state"] == "ready", otherwise="failure") for row in rows]
-    hint = (
-        "see the log, and `outlive deadletter list`" if any(row.get("dead_letters") for row in rows) else "see the log"
-    )
-    found += [Finding("cluster", "failure", trouble, hint) for trouble in view.troubles(rows)]
+    found += [Finding("cluster", "failure", trouble, "see the log") for trouble in view.troubles(rows)]
     found += [Finding("cluster", "warning", doubt, "check its data now") for doubt in view.doubts(rows)]
     if not any("seat" in row for row in rows):
         return [*found, *checks.of_machine(run)]

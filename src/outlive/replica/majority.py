@@ -128,9 +128,8 @@ class Majority:
         self._loop = asyncio.get_running_loop()
         self._stood_at = self._loop.time()
         """When the service was started, or its state was put in."""
-        self._now_ms = now_ms
         self.since_ms = 0
-        """The same by the wall clock, for peers."""
+        """The same by the clock that most replicas have, for peers."""
         self.undoing: Letter | None = None
         """The last command that was set aside after this copy had answered it. A rebuild takes long to get there."""
         self.serves = False
@@ -152,7 +151,7 @@ class Majority:
         for retrial in self.rulings.retrials.values():
             if retrial.at <= self.agreement.confirmed:
                 retrial.agree()
-        self._stood_at, self.since_ms, self.serves = self._loop.time(), self._now_ms(), False
+        self._stood_at, self.since_ms, self.serves = self._loop.time(), self.agreement.median_ms, False
         self.rulings.reset(sessions)
         self.agreement.restart(index)
         self.ahead.restart(point, index, membership)

@@ -65,6 +65,8 @@ def test_a_second_init_fits_the_running_cluster_unless_it_is_another_project(
     assert "belongs to cluster project" in renamed.err
     Path("outlive.toml").write_text('storage = "async"')
     assert "keeps its `storage`, which was sync" in outlive("machines", "init", "a=x", "--", "true").err
+    assert outlive("tls", "init", "bank", "--dir", str(home / "keys")).code == 0
+    assert "is there already" in outlive("machines", "init", "--dir", str(home / "keys"), "a=x", "--", "true").err
     (other := home / "other" / "project").mkdir(parents=True)
     monkeypatch.chdir(other)
     assert "give another --name" in outlive("machines", "init", "a=x", "--", "true").err

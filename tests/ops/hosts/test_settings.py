@@ -9,16 +9,18 @@ import pytest
 from outlive.config import HostConfig, RunConfig
 from outlive.errors import IdentityRefused
 from outlive.ops.hosts import seat
-from outlive.ops.hosts.settings import lay_out, record
+from outlive.ops.hosts.settings import lay_out, name_of, record
 from outlive.storage.identity import MARKER_NAME
 
 
-def start(home: Path, command: str, files: str = "", *, keep_log: str = "") -> None:
+def start(home: Path, command: str, files: str = "", *, keep_log: str = "") -> str:
+    """Return the name by which `keep_log` accepts what is served."""
     (home / "host" / "data").mkdir(parents=True, exist_ok=True)
     run = RunConfig(command=[command], files=files, data_dir=str(home / "host"), host=HostConfig(keep_log=keep_log))
     _, served = lay_out(run, seat.Seat("bank", "token", "bank-1", replica=4))
     record(served, home / "host" / "data")
     (home / "host" / "data" / MARKER_NAME).touch()
+    return name_of(served.rules)
 
 
 def as_told(home: Path, command: str) -> str:
@@ -43,8 +45,9 @@ def test_by_files_the_command_may_change_and_the_directory_may_not(home: Path) -
     start(home, "two", "data/sql")
     with pytest.raises(IdentityRefused, match="the files of data/sql, not of data"):
         start(home, "two", "data")
+    accepted = start(home / "elsewhere", "two")
     with pytest.raises(IdentityRefused, match="the other way"):
-        start(home, "two")
+        start(home, "two", keep_log=accepted)
 
 
 def test_a_new_version_does_not_run_in_the_old_ones_place(home: Path) -> None:
