@@ -27,7 +27,9 @@ async def filled(cluster: Cluster) -> dict[str, tuple[Slot, Vote]]:
     for count, name in enumerate(NAMES, 1):
         assert leader.ordering.propose(batch(name))
         await cluster.all_read(count)
-    votes = leader.store.read(1, leader.read[-1].point, 1 << 20)
+    last = leader.read[-1].point
+    await until(lambda: len(leader.store.read(1, last, 1 << 20)) == last)  # the followers' disks may have been sooner
+    votes = leader.store.read(1, last, 1 << 20)
     await cluster.stop()
     slots = {vote.batch: (slot, vote) for slot, vote in enumerate(votes, 1)}
     return {name: slots[batch(name)] for name in NAMES[:-2]}
