@@ -210,6 +210,13 @@ async def test_a_late_word_about_what_an_operator_dealt_with_means_the_same_wher
     assert not any(view.rulings.halting for view in three.views.values())
 
 
+async def test_a_letter_keeps_its_time_when_a_second_copy_fails_at_the_command(three: Three) -> None:
+    rulings, sessions = three.views[ONE].rulings, SessionTable()
+    rulings.remember(2, Unrepeatable(TWO, 1, b"POST /", "body"), sessions, 1000)
+    rulings.remember(3, Unrepeatable(THREE, 1, b"POST /", "body"), sessions, 9000)
+    assert sessions.letters[1].time_ms == 1000
+
+
 async def test_when_the_only_one_who_could_decide_is_away_an_operator_may(three: Three) -> None:
     three.views[TWO].rulings.failed(1, "silent")
     three.answer(ONE, 1)

@@ -25,9 +25,9 @@ from outlive.ordering import Ordering
 from outlive.protocols.canonical import delivery_bytes
 from outlive.protocols.problems import problem
 from outlive.replica.answers import UNKNOWN, to_request, without_fields
-from outlive.replica.letters import Letter, letter, refusal_for
+from outlive.replica.letters import letter, refusal_for
 from outlive.replica.majority import Majority
-from outlive.replica.notes import FOR_EVER, Cause, Note, Resume, Unrepeatable, note_of
+from outlive.replica.notes import FOR_EVER, note_of
 from outlive.replica.sessions import EXECUTE, SessionTable, Verdict
 from outlive.replica.upstream import Answer, CallFailed, Upstream
 from outlive.storage.snapshots import Facts
@@ -336,25 +336,8 @@ class Applier:
         elif verdict.final:
             self._finish(turn, command, verdict.outcome, verdict.digest)
         else:
-            self._heed(index, note_of(command))
+            self.majority.rulings.remember(index, note_of(command), self.sessions, self.time_ms)
             self._record(turn, command, verdict.outcome, verdict.digest, replayed=verdict.replayed)
-
-    def _heed(self, at: Index, note: Note | None) -> None:
-        """Keep what the note at index `at` says about dead letters."""
-        ruling = self.majority.rulings.of(at)
-        if isinstance(note, Resume):
-            if ruling is None or ruling.at != note.index:  # else the copies still differ after that
-                self.sessions.drop(note.index, for_good=note.for_good)
-        elif isinstance(note, Unrepeatable) and note.index not in self.sessions.dealt_with:
-            halts = self.majority.rulings.halts.cover(at + 1, note.index)
-            cause: Cause = "differs" if halts else "alone"
-            differing = note.differing if halts else f"r{note.replica}: {note.differing}"
-            since = note.since if halts else 0
-            self.sessions.keep(Letter(note.index, cause, differing, self.time_ms, b"", note.request, note.body, since))
-            if note.undone:
-                self.sessions.unable[note.replica] = note.index
-            else:  # as `Rulings` does: a copy that starts from a snapshot must count the same replicas
-                self.sessions.unable.pop(note.replica, None)
 
     def _send(self, turn: Turn, command: Command) -> None:
         index = turn.index

@@ -24,10 +24,10 @@ from outlive.ordering import Ordering
 from outlive.replica.apply import Applier
 from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.inquest import Inquest
-from outlive.replica.letters import request_line
 from outlive.replica.majority import Trouble
 from outlive.replica.notes import Cause
 from outlive.replica.reads import BAD_UPSTREAM
+from outlive.replica.rebuilds import Rebuilds
 from outlive.replica.restore import Restorer
 from outlive.replica.service import Service
 from outlive.replica.starter import Starter, StateMode
@@ -37,9 +37,6 @@ from outlive.types import Index, Slot
 log = structlog.get_logger(room="replica")
 
 State = Literal["starting", "replaying", "ready", "lagging", "down"]
-LOADING = ": if the service was only starting, give --ready PATH; else this becomes a dead letter in a few minutes"
-DIFFERENCES_MAX = 3
-"""A copy that differs so often in a row, at whichever commands, can't be kept the same. At one command, twice is."""
 
 
 class Recovery:
@@ -82,15 +79,8 @@ class Recovery:
         self._awake_at = self._loop.time()
         """When the event loop was last seen to turn; a gap means that the process was paused or starved."""
         self._troubles: asyncio.Queue[Trouble] = asyncio.Queue(maxsize=1)
-        self._differed = Trouble(0, "")
-        """The last time that this copy was found to differ from the majority, since it was ready."""
-        self._differences = 0
-        """How often it was."""
+        self._rebuilds = Rebuilds(self._majority)
         self._inquest = Inquest(applier, pool)
-        self._pause = 0.0
-        """Seconds between the start of the service and its first command: it failed where others did not."""
-        self._failing_since = 0.0
-        """When that began."""
         applier.on_call_failed = self._failed.put_nowait
         self._majority.on_rebuild = self._on_difference
         self._majority.agreement.keeps_each_answer = mode == "contract"
@@ -161,7 +151,7 @@ class Recovery:
             await asyncio.sleep(pause)
             pause = min(2 * pause, limits.BACKOFF_SECONDS_MAX)
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self._pause):
+            async with asyncio.timeout(self._rebuilds.pause):
                 await self._service.wait_ended()
         while not self._majority.ahead.caught_up:
             if self.starter.overtaken.is_set() or self._ordering.base.slot > self._applier.point:
@@ -191,7 +181,7 @@ class Recovery:
             for task in done:
                 task.result()
             if differing.done():
-                why = self._judge_difference(differing.result())
+                why = self._rebuilds.judge(differing.result(), self._loop.time())
             elif overtaken.done():
                 why = "a snapshot leads further"
             elif failing.done():
@@ -220,7 +210,7 @@ class Recovery:
             if self._majority.histories.is_in_doubt():  # or a copy that has parted would serve after each start
                 await asyncio.sleep(limits.ANSWERS_BEAT_SECONDS)
                 continue
-            self._pause, self._differed, self._differences = 0.0, Trouble(0, ""), 0
+            self._rebuilds.reset()
             self.why_rebuilt = ""
             self._believe_snapshots()
             self._awake_at = self._loop.time()
@@ -346,36 +336,7 @@ class Recovery:
         if self._troubles.empty():
             self._troubles.put_nowait(trouble)
 
-    def _judge_difference(self, trouble: Trouble) -> str:
-        """Return why this copy is rebuilt; one that differs again after that can't be kept the same."""
-        index, why = trouble.at, trouble.why
-        before, loads = self._differed, trouble.local and self._pause < limits.LOADING_SECONDS_MAX
-        self._differed = trouble if trouble.counts else before
-        self._differences += trouble.counts and not loads
-        often = self._differences >= DIFFERENCES_MAX and self._majority.rulings.halting is None
-        if not self._pause:
-            self._failing_since = self._loop.time()
-        if loads:
-            failing = self._loop.time() - self._failing_since  # so that each start gets more than twice the time
-            self._pause = min(max(failing, limits.BACKOFF_SECONDS_MIN), limits.LOADING_SECONDS_MAX)
-            why += LOADING
-        elif trouble.counts and (index == before.at or often):
-            why = _moving_part(before, trouble) or why
-            log.error("this copy can't be kept the same", index=index, differing=why)
-            self._majority.disown(index, trouble.request, why, body=trouble.body, undone=trouble.undone)
-            self._pause, self._differences = limits.BACKOFF_SECONDS_MAX, 0
-        elif trouble.local:
-            self._majority.believes_503 = True  # it does not load for ever
-        named = f" ({request_line(trouble.request)})" if trouble.request else ""
-        return f"command {index}{named}: {why}"
-
     def _enter(self, state: State) -> None:
         self._state = state
         log.info("state", state=state, applied=self._applier.applied, lag=self.lag)
         self.on_ready(self.ready)
-
-
-def _moving_part(one: Trouble, other: Trouble) -> str:
-    """Name the parts of an answer that are different each time; nothing if there is none, or it is the status."""
-    moving = [name for name in other.parts if one.at == other.at and other.parts[name] != one.parts.get(name)]
-    return "" if "status" in moving else ", ".join(moving)

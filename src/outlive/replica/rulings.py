@@ -46,6 +46,7 @@ from outlive.replica.notes import (
     LogAhead,
     Note,
     Report,
+    Resume,
     SetAside,
     Unrepeatable,
     note_command,
@@ -140,6 +141,29 @@ class Rulings:
         self._inherited = {**sessions.letters}
         self._dealt_with = frozenset(sessions.dealt_with)
         self._unable_before = {**sessions.unable}
+
+    def remember(self, at: Index, note: Note | None, sessions: SessionTable, time_ms: int) -> None:
+        """Write into `sessions` what came of the note at index `at`, once the applier has come there.
+
+        Notes are judged far ahead of the applier (`_on_note`). But a snapshot must hold just what those up to its own
+        index have led to, for `reset` goes on from that.
+        """
+        if isinstance(note, Resume):
+            ruling = self.of(at)
+            if ruling is None or ruling.at != note.index:  # else the copies still differ after that
+                sessions.drop(note.index, for_good=note.for_good)
+        elif isinstance(note, Unrepeatable) and note.index not in sessions.dealt_with:
+            earlier = sessions.letters.get(note.index)  # each copy that fails at the command sends a note
+            sessions.keep(self._letter_of(at, note, time_ms if earlier is None else earlier.time_ms))
+            if note.undone:
+                sessions.unable[note.replica] = note.index
+            else:  # as in `_halt`: a copy that starts from a snapshot must count the same replicas
+                sessions.unable.pop(note.replica, None)
+
+    def _letter_of(self, at: Index, note: Unrepeatable, time_ms: int) -> Letter:
+        if self.halts.cover(at + 1, note.index):
+            return Letter(note.index, "differs", note.differing, time_ms, b"", note.request, note.body, note.since)
+        return Letter(note.index, "alone", f"r{note.replica}: {note.differing}", time_ms, b"", note.request, note.body)
 
     def of(self, index: Index) -> Ruling | None:
         """Return why the command at `index` is set aside, None if it is not."""

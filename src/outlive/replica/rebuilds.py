@@ -1,0 +1,76 @@
+"""How often a copy that differs from the majority is rebuilt, before it is given up.
+
+One rebuild cures what was an accident. A service that fails where the others succeeded may only be loading, so it gets
+more time at each start. A copy that still differs after that can't be kept the same, and tells the others.
+"""
+
+from __future__ import annotations
+
+import structlog
+
+from outlive import limits
+from outlive.replica.letters import request_line
+from outlive.replica.majority import Majority, Trouble
+
+log = structlog.get_logger(room="replica")
+
+LOADING = ": if the service was only starting, give --ready PATH; else this becomes a dead letter in a few minutes"
+DIFFERENCES_MAX = 3
+"""A copy that differs so often in a row, at whichever commands, can't be kept the same. At one command, twice is."""
+
+
+class Rebuilds:
+    """The differences of one copy since it was last ready."""
+
+    def __init__(self, majority: Majority) -> None:
+        self._majority = majority
+        self.reset()
+
+    def reset(self) -> None:
+        """The copy is ready, so earlier differences are not held against it."""
+        self.pause = 0.0
+        """Seconds between the next start of the service and its first command."""
+        self._failing_since = 0.0
+        self._last = Trouble(0, "")
+        """The last difference that counts."""
+        self._in_a_row = 0
+
+    def judge(self, trouble: Trouble, now: float) -> str:
+        """Decide what follows from one more difference, and return why the copy is rebuilt."""
+        if not self.pause:
+            self._failing_since = now
+        why = trouble.why
+        if trouble.local and self.pause < limits.LOADING_SECONDS_MAX:
+            self._wait_longer(now)
+            why += LOADING
+        elif trouble.counts and self._is_one_too_many(trouble):
+            why = self._give_up(trouble)
+        else:
+            self._in_a_row += trouble.counts
+            self._majority.believes_503 |= trouble.local  # no service loads for this long
+        if trouble.counts:
+            self._last = trouble
+        named = f" ({request_line(trouble.request)})" if trouble.request else ""
+        return f"command {trouble.at}{named}: {why}"
+
+    def _wait_longer(self, now: float) -> None:
+        """Pause for as long as the service has failed so far, so that each start gets more than twice the time."""
+        self.pause = min(max(now - self._failing_since, limits.BACKOFF_SECONDS_MIN), limits.LOADING_SECONDS_MAX)
+
+    def _is_one_too_many(self, trouble: Trouble) -> bool:
+        often = self._in_a_row + 1 >= DIFFERENCES_MAX and self._majority.rulings.halting is None
+        return often or trouble.at == self._last.at
+
+    def _give_up(self, trouble: Trouble) -> str:
+        """Tell all replicas, and return what differs."""
+        differing = _moving_part(self._last, trouble) or trouble.why
+        log.error("this copy can't be kept the same", index=trouble.at, differing=differing)
+        self._majority.disown(trouble.at, trouble.request, differing, body=trouble.body, undone=trouble.undone)
+        self.pause, self._in_a_row = limits.BACKOFF_SECONDS_MAX, 0
+        return differing
+
+
+def _moving_part(one: Trouble, other: Trouble) -> str:
+    """Name the parts of an answer that are different each time; nothing if there is none, or it is the status."""
+    moving = [name for name in other.parts if one.at == other.at and other.parts[name] != one.parts.get(name)]
+    return "" if "status" in moving else ", ".join(moving)

@@ -1,0 +1,77 @@
+"""A copy that differs is rebuilt, gets time to load, and is given up when neither helps."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+from tests.replica.three import THREE, Three
+
+from outlive import limits
+from outlive.replica.majority import Trouble
+from outlive.replica.rebuilds import DIFFERENCES_MAX, LOADING, Rebuilds
+
+REQUEST = b"POST /orders?token=secret HTTP/1.1"
+LENGTH = 9
+
+
+@pytest.fixture
+async def three(tmp_path: Path) -> Three:
+    return Three(tmp_path, LENGTH)
+
+
+@pytest.fixture
+def rebuilds(three: Three) -> Rebuilds:
+    return Rebuilds(three.views[THREE])
+
+
+def differs(at: int, **parts: bytes) -> Trouble:
+    return Trouble(at, "the body", counts=True, request=REQUEST, parts=parts)
+
+
+def is_given_up(three: Three) -> bool:
+    """Say whether the log has got a note."""
+    return len(three.log) > LENGTH
+
+
+async def test_twice_at_one_command_is_too_often_and_what_moves_is_named(three: Three, rebuilds: Rebuilds) -> None:
+    assert rebuilds.judge(differs(4, body=b"a", etag=b"1"), 0) == "command 4 (POST /orders): the body"
+    assert (is_given_up(three), rebuilds.pause) == (False, 0)
+    assert rebuilds.judge(differs(4, body=b"a", etag=b"2"), 1) == "command 4 (POST /orders): etag"
+    assert is_given_up(three)
+
+
+async def test_a_copy_that_differs_elsewhere_each_time_is_given_up_too(three: Three, rebuilds: Rebuilds) -> None:
+    for at in range(1, DIFFERENCES_MAX):
+        rebuilds.judge(differs(at), at)
+    assert not is_given_up(three)
+    rebuilds.judge(differs(DIFFERENCES_MAX), DIFFERENCES_MAX)
+    assert is_given_up(three)
+
+
+async def test_a_copy_that_was_ready_in_between_starts_afresh(three: Three, rebuilds: Rebuilds) -> None:
+    for now in range(2 * DIFFERENCES_MAX):
+        rebuilds.judge(differs(4), now)
+        rebuilds.reset()
+    assert not is_given_up(three)
+
+
+async def test_what_is_no_fault_of_the_copy_never_counts(three: Three, rebuilds: Rebuilds) -> None:
+    for now in range(2 * DIFFERENCES_MAX):
+        rebuilds.judge(Trouble(4, "set aside"), now)
+    rebuilds.judge(differs(4), 10)
+    assert not is_given_up(three)
+
+
+async def test_a_service_that_may_be_loading_gets_ever_more_time_but_not_for_ever(
+    three: Three, rebuilds: Rebuilds
+) -> None:
+    failure, now, pauses = differs(4)._replace(local=True), 100.0, []
+    while rebuilds.judge(failure, now).endswith(LOADING):
+        assert not is_given_up(three)
+        pauses.append(rebuilds.pause)
+        now += rebuilds.pause + 1  # the start itself takes a second
+    assert (pauses[0], pauses[-1]) == (limits.BACKOFF_SECONDS_MIN, limits.LOADING_SECONDS_MAX)
+    assert all(later > 2 * earlier for earlier, later in pairwise(pauses[:-1]))
+    assert is_given_up(three)
