@@ -29,7 +29,7 @@ async def test_a_copy_in_the_minority_is_told_at_which_request_and_in_what(tmp_p
     (trouble,) = three.troubles[THREE]
     assert (trouble.at, trouble.why, trouble.body) == (1, "the body", b"1")
     assert trouble.request.startswith(b"POST / HTTP/1.1\r\n")
-    assert (trouble.counts, trouble.local) == (True, False)
+    assert (trouble.counts, trouble.transient) == (True, False)
     assert not three.troubles[ONE] + three.troubles[TWO]
 
 
@@ -39,7 +39,7 @@ async def test_a_failure_of_one_service_alone_is_told_apart(tmp_path: Path) -> N
     three.answer(TWO, 1)
     three.views[THREE].record(1, command(1), LOADING, digest_of(LOADING), more=False)
     await until(lambda: three.troubles[THREE])
-    assert three.troubles[THREE][0].local
+    assert three.troubles[THREE][0].transient
 
 
 async def test_a_wrong_answer_of_an_earlier_life_is_remembered(tmp_path: Path) -> None:
@@ -150,7 +150,7 @@ async def test_all_that_refuses_writes_is_taken_over_from_a_snapshot(tmp_path: P
     await until(lambda: view.ahead.known == 5)
     ruling = view.rulings.of(5)
     assert ruling is not None
-    assert ruling.at == 2
+    assert ruling.blamed == 2
 
 
 async def test_a_copy_that_can_not_be_kept_the_same_halts_writes_everywhere(tmp_path: Path) -> None:
@@ -166,7 +166,7 @@ async def test_copies_that_all_load_do_not_agree_on_refusals(tmp_path: Path) -> 
     for view in three.views.values():
         view.record(1, command(1), LOADING, digest_of(LOADING), more=False)
     assert all(
-        [(trouble.at, trouble.local) for trouble in troubles] == [(1, True)] for troubles in three.troubles.values()
+        [(trouble.at, trouble.transient) for trouble in troubles] == [(1, True)] for troubles in three.troubles.values()
     )
     for me, view in three.views.items():
         view.restart(0, 0, three.orderings[me].membership, SessionTable())
@@ -199,7 +199,7 @@ async def test_refusals_after_a_power_cut_are_believed_only_if_they_last(
         majority.restart(0, 0, ALONE, SessionTable())
         majority.record(1, command(1), LOADING, majority.digest_of(LOADING), more=False)
         majority.believes_503 = True
-    assert [(trouble.at, trouble.local) for trouble in troubles] == [(1, True)]
+    assert [(trouble.at, trouble.transient) for trouble in troubles] == [(1, True)]
     await until(lambda: majority.agreement.confirmed == 1)
 
 

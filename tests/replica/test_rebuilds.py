@@ -67,7 +67,7 @@ async def test_what_is_no_fault_of_the_copy_never_counts(three: Three, rebuilds:
 async def test_a_service_that_may_be_loading_gets_ever_more_time_but_not_for_ever(
     three: Three, rebuilds: Rebuilds
 ) -> None:
-    failure, now, pauses = differs(4)._replace(local=True), 100.0, []
+    failure, now, pauses = differs(4)._replace(transient=True), 100.0, []
     while rebuilds.judge(failure, now).endswith(LOADING):
         assert not is_given_up(three)
         pauses.append(rebuilds.pause)

@@ -111,7 +111,7 @@ async def test_copies_that_agree_go_on_and_who_differs_is_rebuilt(resumed: Three
     await until(lambda: all(view.rulings.halting for view in resumed.views.values()))
     halting = resumed.views[ONE].rulings.halting
     assert halting is not None
-    assert (halting.at, halting.since) == (4, 2), "the next word of an operator has all begin there again"
+    assert (halting.blamed, halting.since) == (4, 2), "the next word of an operator has all begin there again"
 
 
 async def test_copies_that_still_differ_refuse_writes_because_of_the_same_command(resumed: Three) -> None:
@@ -120,7 +120,7 @@ async def test_copies_that_still_differ_refuse_writes_because_of_the_same_comman
     await until(lambda: all(view.rulings.halting for view in resumed.views.values()))
     halting = resumed.views[ONE].rulings.halting
     assert halting is not None
-    assert (halting.at, halting.differing, halting.since) == (2, "the body", 2)
+    assert (halting.blamed, halting.differing, halting.since) == (2, "the body", 2)
     for me in (ONE, TWO, THREE):
         execute_anew(resumed, me, b"%d" % me)
     await until(lambda: all(view.agreement.confirmed >= 4 for view in resumed.views.values()))

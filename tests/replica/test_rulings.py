@@ -17,9 +17,10 @@ from tests.replica.three import ONE, THREE, TWO, Three
 from outlive import limits
 from outlive.errors import StorageBroken
 from outlive.replica.letters import letter
-from outlive.replica.notes import Resume, SetAside, Unrepeatable
+from outlive.replica.notes import Resume, SetAside, Unrepeatable, note_of
 from outlive.replica.sessions import SessionTable
 from outlive.types import Index, ReplicaId
+from outlive.wire import decode_batch
 
 
 @pytest.fixture
@@ -182,7 +183,7 @@ async def test_one_sick_copy_stops_no_writes_and_a_second_one_does(three: Three)
     await until(lambda: all(view.ahead.known >= 4 for view in three.views.values()))
     assert not any(view.rulings.halting for view in three.views.values())
     sessions = SessionTable()
-    sessions.unable[THREE] = 1
+    sessions.undone[THREE] = 1
     three.start(ONE, 4, SessionTable.load(sessions.dump()))
     three.views[TWO].disown(2, b"POST /", "status 500, not 200", undone=True)
     await until(lambda: all(view.rulings.halting for view in three.views.values()))
@@ -277,7 +278,7 @@ async def test_when_all_answers_differ_all_that_follows_is_set_aside_until_an_op
     await until(lambda: causes(three) == ["differs"] * 3)
     ruling = three.views[ONE].rulings.of(2)
     assert ruling is not None
-    assert (ruling.at, ruling.differing) == (1, "body")
+    assert (ruling.blamed, ruling.differing) == (1, "body")
     three.views[ONE].rulings.tell(Resume(1))
     end = len(three.log)
     await until(lambda: causes(three, end + 1) == [None] * 3)
@@ -330,6 +331,21 @@ def happen(court: Court, kind: str, who: int, how: int) -> None:
         court.away = {member.me} if how > 4 else set()
     else:
         member.take_snapshot()
+
+
+async def test_a_command_that_fails_after_its_other_body_was_accepted_gets_a_new_letter(three: Three) -> None:
+    """Its answer had the date in it. Later its session expires, too."""
+    views, sessions = [*three.views.values()], SessionTable()
+    for view in views:
+        view.disown(1, b"POST /", "the body")
+    views[0].rulings.tell(Resume(1))
+    await until(lambda: all(view.ahead.known == 7 for view in views))
+    for view in views:
+        view.disown(1, b"POST /", "status 401, not 200", undone=True)
+    await until(lambda: all(view.rulings.halting for view in views))
+    for at, batch in enumerate(three.log, 1):
+        views[0].rulings.remember(at, note_of(*decode_batch(batch)), sessions, 0)
+    assert (sessions.letters[1].differing, sessions.dealt_with) == ("status 401, not 200", {})
 
 
 async def test_others_may_still_fail_at_a_command_after_the_letter_of_one_copy_was_dropped(three: Three) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from tests.e2e.harness import Answer, Client, Cluster, PersistentClient, eventually, kill
@@ -102,6 +103,31 @@ def test_no_copy_serves_without_what_was_written_under_a_session_that_has_expire
     for url in lottery.urls():
         with Client(url) as reader:
             assert reader.ask("GET", "/numbers").status == 503
+
+
+def test_a_loss_can_be_accepted_after_another_answer_to_the_same_request_was(
+    services: Services, tmp_path: Path
+) -> None:
+    lottery, odds = services.uvicorn("lottery"), tmp_path / "odds"
+    odds.write_text("3:1")
+    with PersistentClient(lottery.urls()) as client:
+        assert client.write(f"/bets?number=7&odds_file={odds}", None).status == 201
+        for number, (now, differing) in enumerate((("2:1", "body"), ("closed", "status 200, not 201")), 1):
+            lottery.settled()
+            odds.write_text(now)
+            for replica in lottery.status().replicas:
+                kill(replica.app_pid)
+            eventually(lambda: all_complain(lottery, differing), 60, f"all copies complain of the {differing}")  # noqa: B023
+            (letter,) = letters(lottery)
+            assert deadletter(lottery, "drop", str(letter["index"])).returncode == 0
+            eventually(lambda: add(client, number).status == 201, 60, "writes go on")  # noqa: B023
+    lottery.settled()
+    assert states(lottery, "/numbers") == [[1, 2]] * 3
+
+
+def all_complain(lottery: Cluster, differing: str) -> bool:
+    lines = (line for line in lottery.log().splitlines() if "can't be kept the same" in line)
+    return sum(differing in line for line in lines) >= 3
 
 
 def test_the_first_answer_is_enough_where_the_operator_says_so(services: Services) -> None:

@@ -109,7 +109,7 @@ class DeadLetters:
         kept = self._applier.sessions.letters
         letters = [*kept.values()]
         halting = self._rulings.halting
-        if halting is not None and halting.at not in kept:  # no copy gets past it
+        if halting is not None and halting.blamed not in kept:  # no copy gets past it
             letters.append(self._unreached(halting))
         if self._rulings.fatal is not None:
             return [*letters, self._rulings.fatal]
@@ -119,15 +119,15 @@ class DeadLetters:
 
     def _unreached(self, halting: Ruling) -> Letter:
         """Return the letter of a command that this copy does not get to, as the log tells; maybe without a time."""
-        if (undoing := self._applier.majority.undoing) is not None and undoing.index == halting.at:
+        if (undoing := self._applier.majority.undoing) is not None and undoing.index == halting.blamed:
             return undoing
-        command = self._applier.waiting(halting.at)
-        notes = (note for note in self._rulings.unable.values() if note.index == halting.at)
+        command = self._applier.waiting(halting.blamed)
+        notes = (note for note in self._rulings.unable.values() if note.index == halting.blamed)
         if command is not None and command.method:  # else it is the word of an operator
             time_ms, head, body = command.time_ms, command.head, command.body
         else:
             time_ms, head, body = next(((0, note.request, note.body) for note in notes), (0, b"", b""))
-        return Letter(halting.at, halting.cause, halting.differing, time_ms, b"", head, body)
+        return Letter(halting.blamed, halting.cause, halting.differing, time_ms, b"", head, body)
 
     def _row(self, each: Letter) -> dict[str, Any]:
         return {
@@ -206,7 +206,7 @@ class DeadLetters:
             if self._rulings.halts.is_over(index):
                 return False  # that takes as long as they need to execute the log
             halting = self._rulings.halting
-            known = index in self._applier.sessions.letters or (halting is not None and halting.at == index)
+            known = index in self._applier.sessions.letters or (halting is not None and halting.blamed == index)
             return known or self._applier.applied < since
 
         return kept

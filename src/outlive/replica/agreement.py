@@ -1,8 +1,8 @@
 """Answers by majority: which answers the copies agree on, and who differs.
 
-Every copy tells the others the digest of each answer, in index order. An index is *agreed* once a majority of its
-voters told the same digest, and everything before it is agreed too. What rests on a command leaves this replica only
-when the command is agreed and this copy gave the agreed answer: answers, reads that may have seen it, snapshots.
+Every copy tells the others the digest of each answer, in index order. An index is *agreed* once a majority of the
+present voters told the same digest, and everything before it is agreed too. What rests on a command leaves this replica
+only when the command is agreed and this copy gave the agreed answer: answers, reads that may have seen it, snapshots.
 
     this copy gave another answer than the majority     `on_minority`: it has to leave service and be rebuilt
     no answer can reach a majority any more             `on_split`: the service is not deterministic
@@ -43,12 +43,12 @@ from outlive.replica.answers import (
     UNKNOWN,
     Ledger,
     alike,
-    did_not_succeed,
     excused,
     first_kept,
     is_made_good,
     of_other_requests,
     status_of,
+    surely_failed,
     without_fields,
 )
 from outlive.replica.kept_ledger import KeptLedger
@@ -236,7 +236,7 @@ class Agreement:
     def left_out(self, index: Index) -> bytes:
         """Return the agreed digest of a command that a replay has to leave out; nothing if it is to be executed."""
         if index in self.drill_skips:
-            return SAID_503
+            return SAID_503  # any failure will do: a drill compares states, not answers
         answer = self._ledger.get(index)
         return answer if self._failed.get(index) == status_of(answer) else b""
 
@@ -407,7 +407,7 @@ class Agreement:
             if peer.agreed >= first and (digests := peer.digests(first, min(peer.agreed, end - 1))):
                 return digests
         if first > self._ahead.known:
-            return b""  # who votes there is not known yet
+            return b""  # a change of members before it may not be known yet
         return self._count(first, min(self._ahead.known, end - 1))
 
     def _count(self, first: Index, last: Index) -> bytes:
@@ -498,8 +498,8 @@ class Agreement:
     def _decide_to_leave_out(self, difference: WrongAnswer) -> bool:
         """Have replays leave out a command that was executed here, if it had failed at most copies; say if they do."""
         index, ours, agreed = difference
-        dealt_with = did_not_succeed(agreed) and any(first <= index <= last for first, last, _ in self._excused)
-        if is_made_good(agreed, ours) and did_not_succeed(ours) and index not in self._refused:
+        dealt_with = surely_failed(agreed) and any(first <= index <= last for first, last, _ in self._excused)
+        if is_made_good(agreed, ours) and surely_failed(ours) and index not in self._refused:
             self._refused.add(index)
         elif is_made_good(agreed, ours) or (dealt_with and not alike(agreed, ours)):
             self._failed[index] = status_of(agreed)

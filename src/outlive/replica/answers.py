@@ -112,14 +112,13 @@ class AnswerDigest:
 
 def to_request(request_id: bytes, digest: bytes) -> bytes:
     """Return the digest of an answer to the request with this id."""
-    failed = int.from_bytes(digest[:2], "big") >= 500
-    return digest if failed else digest[:2] + request_id[:2] + digest[4:]
+    return digest if _code(digest) >= 500 else digest[:2] + request_id[:2] + digest[4:]
 
 
 def differing_part(one: bytes, other: bytes, parts: Iterable[str]) -> str:
     """Say which part of two answers differs, given their digests, and the names of what one of them has."""
     if one[:2] != other[:2]:
-        return f"status {int.from_bytes(one[:2], 'big')}, not {int.from_bytes(other[:2], 'big')}"
+        return f"status {_code(one)}, not {_code(other)}"
     fields = ", ".join(name for name in parts if name not in ("status", "body"))
     field = f"a header field ({fields})" if fields else "a header field"
     differing = [name for name, here in ((field, slice(4, 8)), ("the body", slice(8, 16))) if one[here] != other[here]]
@@ -139,10 +138,24 @@ def status_of(digest: bytes) -> bytes:
     return digest[:_STATUS_BYTES]
 
 
-def did_not_succeed(digest: bytes) -> bool:
+def surely_failed(digest: bytes) -> bool:
     """Say whether the service refused or failed; 502 may stand for an answer that was cut off after all was done."""
-    status = int.from_bytes(digest[:_STATUS_BYTES], "big")
-    return status >= 400 and status != 502
+    return _code(digest) >= 400 and _code(digest) != 502
+
+
+def may_be_transient(agreed: bytes, ours: bytes) -> bool:
+    """Say whether a copy did worse than the majority, as one does that is loading, locked, or out of room."""
+    theirs, status = _code(agreed), _code(ours)
+    return theirs < 400 <= status or theirs < 500 <= status or status == 503 != theirs
+
+
+def is_undone(agreed: bytes, ours: bytes) -> bool:
+    """Say whether what had succeeded has another status now. Even 200 for 201 may mean that nothing was created."""
+    return _code(agreed) < 400 and _code(ours) != _code(agreed)
+
+
+def _code(digest: bytes) -> int:
+    return int.from_bytes(status_of(digest), "big")
 
 
 def any_server_error(digests: bytes) -> bool:
@@ -153,12 +166,12 @@ def any_server_error(digests: bytes) -> bool:
 
 
 def is_made_good(failure: bytes, answer: bytes) -> bool:
-    """Say whether a service does now what had failed, for a reason of the moment: a locked file, a full disk.
+    """Say whether the agreed `failure` was a 5xx, and this copy's `answer` is none: a file was locked, a disk full.
 
-    A refusal (4xx) tells of the state instead. And another failure may be this copy's own: left out for that, a
-    command would lack here what it changed at the others before it failed.
+    An agreed 4xx is not made good: it tells of the state, not of the moment. Nor does another 5xx make it good, which
+    may be this copy's own: left out for that, a command would lack here what it changed at the others before it failed.
     """
-    return did_not_succeed(failure) and answer[:_STATUS_BYTES] < _SERVER_ERROR <= failure[:_STATUS_BYTES]
+    return surely_failed(failure) and answer[:_STATUS_BYTES] < _SERVER_ERROR <= failure[:_STATUS_BYTES]
 
 
 def excused(digests: bytes, *, lost: bool) -> bytes:
@@ -173,7 +186,7 @@ def excused(digests: bytes, *, lost: bool) -> bytes:
 
 def _excused(digest: bytes, *, lost: bool) -> bytes:
     status = digest[:_STATUS_BYTES]
-    if did_not_succeed(digest) or digest == NOT_EXECUTED or not (lost or status == _BAD_GATEWAY):
+    if surely_failed(digest) or digest == NOT_EXECUTED or not (lost or status == _BAD_GATEWAY):
         return status + _ONLY_STATUS
     return UNKNOWN
 

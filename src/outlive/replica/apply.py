@@ -309,7 +309,7 @@ class Applier:
         if ruling is None:
             failure = self.majority.agreement.left_out(index)
             return Verdict(FAILED_BEFORE, final=True, digest=failure) if failure else EXECUTE
-        dead_letter = self.sessions.letters.get(ruling.at) or letter(index, command, ruling.cause, ruling.differing)
+        dead_letter = self.sessions.letters.get(ruling.blamed) or letter(index, command, ruling.cause, ruling.differing)
         return Verdict(refusal_for(dead_letter), final=True, letter=dead_letter)
 
     def _may_follow(self, turn: Turn, verdict: Verdict) -> bool:

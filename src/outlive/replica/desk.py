@@ -473,7 +473,7 @@ class AnswerDesk:
         if majority.undoing is None or not waiter.executed_at:
             return None
         ruling = majority.rulings.of(waiter.executed_at)
-        return refusal_for(majority.undoing) if ruling and ruling.at == majority.undoing.index else None
+        return refusal_for(majority.undoing) if ruling and ruling.blamed == majority.undoing.index else None
 
     def _expire(self, request_id: bytes, waiter: Waiter) -> None:
         self._forget(request_id, waiter)

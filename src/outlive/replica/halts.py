@@ -13,8 +13,8 @@ from outlive.types import Index
 class Ruling(NamedTuple):
     """Why a command is set aside."""
 
-    at: Index
-    """Of the command that caused it."""
+    blamed: Index
+    """The command that caused it: itself, or the one because of which all writes are refused."""
     cause: Cause
     differing: str = ""
     """What differs between the copies' answers."""
@@ -60,9 +60,9 @@ class Halts:
         """Return because of what the command at `index` is refused, None if it is not."""
         return next((halt.ruling for halt in self._all if halt.first <= index <= halt.last), None)
 
-    def cover(self, index: Index, cause: Index) -> bool:
-        """Say whether the command at `index` is refused because copies differ after the one at `cause`."""
-        return any(halt.ruling.at == cause and halt.first <= index <= halt.last for halt in self._all)
+    def cover(self, index: Index, blamed: Index) -> bool:
+        """Say whether the command at `index` is refused because copies differ after the one at `blamed`."""
+        return any(halt.ruling.blamed == blamed and halt.first <= index <= halt.last for halt in self._all)
 
     def next(self, first: Index) -> Index:
         """Return the first command from `first` on that is refused; FOR_EVER if none is."""
@@ -70,18 +70,18 @@ class Halts:
 
     def begin(self, first: Index, ruling: Ruling) -> None:
         """Refuse everything from `first` on, unless that is so already because of the same command."""
-        if not any(halt.is_in_force and halt.ruling.at == ruling.at for halt in self._all):
+        if not any(halt.is_in_force and halt.ruling.blamed == ruling.blamed for halt in self._all):
             self._all.append(_Halt(first, FOR_EVER, ruling))
 
-    def end(self, at: Index, cause: Index) -> Index:
-        """Have the note at index `at` end what began because of the command at `cause`.
+    def end(self, at: Index, blamed: Index) -> Index:
+        """Have the note at index `at` end what began because of the command at `blamed`.
 
         Return since when copies may differ; 0 if they do not. Where writes are still refused for another reason, that
         holds for what ends last, too.
         """
         since = 0
         for place, halt in enumerate(self._all):
-            if halt.is_in_force and halt.ruling.at == cause:
+            if halt.is_in_force and halt.ruling.blamed == blamed:
                 self._all[place], since = halt._replace(last=at - 1), halt.ruling.since
         for place, halt in enumerate(self._all):
             if since and halt.is_in_force:
@@ -95,7 +95,7 @@ class Halts:
         self.begin(at, ruling)
         return ruling
 
-    def is_over(self, cause: Index) -> bool:
+    def is_over(self, blamed: Index) -> bool:
         """Say whether writes that were refused because of a command go on, if copies agree on what they answer anew."""
-        halts = [halt for halt in self._all if halt.ruling.at == cause and halt.ruling.since]
+        halts = [halt for halt in self._all if halt.ruling.blamed == blamed and halt.ruling.since]
         return bool(halts) and not any(halt.is_in_force for halt in halts)

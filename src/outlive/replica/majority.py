@@ -21,7 +21,17 @@ from outlive import limits
 from outlive.durable import replace_file
 from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement, WrongAnswer
-from outlive.replica.answers import NOISE, NOT_EXECUTED, SAID_503, UNKNOWN, AnswerDigest, differing_part, is_made_good
+from outlive.replica.answers import (
+    NOISE,
+    NOT_EXECUTED,
+    SAID_503,
+    UNKNOWN,
+    AnswerDigest,
+    differing_part,
+    is_made_good,
+    is_undone,
+    may_be_transient,
+)
 from outlive.replica.histories import Histories
 from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.letters import Letter, letter
@@ -55,8 +65,8 @@ class Trouble(NamedTuple):
 
     at: Index
     why: str
-    local: bool = False
-    """The service failed or refused here where the others' did not: it may be starting, locked, or out of room."""
+    transient: bool = False
+    """It may pass with time: the service failed or refused as one does that is loading, locked, or out of room."""
     counts: bool = False
     """Towards giving this copy up: the majority gave another answer. Not so if this copy holds a command that is set
     aside or will be left out, or can't give its own earlier answer again."""
@@ -107,7 +117,7 @@ class Majority:
         options: MajorityOptions,
     ) -> None:
         self.on_rebuild: Callable[[Trouble], None] = lambda trouble: None
-        self.on_retrial: Callable[[Index], None] = lambda last: None
+        self.on_snapshots_doubted: Callable[[Index], None] = lambda last: None
         """Told up to where snapshots may hold what is not the same everywhere, unless a drill has proven them."""
         self.last_sent: Callable[[], Index] = lambda: self.agreement.executed
         """Returns the last command that the service may have seen."""
@@ -133,7 +143,7 @@ class Majority:
         self.undoing: Letter | None = None
         """The last command that was set aside after this copy had answered it. A rebuild takes long to get there."""
         self.serves = False
-        """Since then, it has answered a command with something else than 503."""
+        """Since the service was started, it has answered a command with something else than 503."""
         self.believes_503 = False
         """It is known that the service does not load; else it may, as long as `_may_be_loading` says so."""
         self.agreement.on_minority = self._on_minority
@@ -169,7 +179,7 @@ class Majority:
         self.serves |= answer not in (SAID_503, NOT_EXECUTED)
         if answer == SAID_503 and self._may_be_loading(index):
             self.agreement.disregard(index)
-            self.on_rebuild(Trouble(index, "503 soon after the start", local=True))
+            self.on_rebuild(Trouble(index, "503 soon after the start", transient=True))
         else:
             self.agreement.record(index, answer, more=more)
 
@@ -205,8 +215,6 @@ class Majority:
         if agreed in (UNKNOWN, NOT_EXECUTED):
             self.on_rebuild(Trouble(index, FORGOTTEN if agreed == UNKNOWN else SET_ASIDE))
             return
-        status, agreed_status = (int.from_bytes(digest[:2], "big") for digest in (ours, agreed))
-        local = agreed_status < 400 <= status or agreed_status < 500 <= status or status == 503 != agreed_status
         answered = self.answered(index)
         command = None if answered is None or not answered.command.method else answered.command
         request, body = (b"", b"") if command is None else (command.head, command.body)
@@ -214,10 +222,8 @@ class Majority:
         counts = index <= self.agreement.agreed  # else it is only its own earlier answer that it can't give again
         # What is left out in the end is no reason to give up.
         counts &= not (is_made_good(agreed, ours) or self.agreement.left_out(index))
-        undone = agreed_status < 400 and status != agreed_status
-        self.on_rebuild(
-            Trouble(index, differing_part(ours, agreed, parts), local, counts, request, body, undone, parts)
-        )
+        why, transient = differing_part(ours, agreed, parts), may_be_transient(agreed, ours)
+        self.on_rebuild(Trouble(index, why, transient, counts, request, body, is_undone(agreed, ours), parts))
 
     def disown(
         self,
@@ -271,14 +277,14 @@ class Majority:
 
     def _on_ruled(self, index: Index) -> None:
         answered, ruling = self.answered(index), self.rulings.of(index)
-        if answered is not None and answered.command.method and ruling is not None and ruling.at == index:
+        if answered is not None and answered.command.method and ruling is not None and ruling.blamed == index:
             self.undoing = letter(index, answered.command, ruling.cause, ruling.differing)
         self._begin_again(index, SET_ASIDE)
 
     def _on_retrial(self, first: Index, last: Index) -> None:
         if first <= self.ahead.trimmed:
             log.warning("old answers are not compared anew", index=first, why="the log begins after them")
-        self.on_retrial(last)
+        self.on_snapshots_doubted(last)
         self._begin_again(max(first, self.ahead.trimmed + 1), RETRIED)
 
     def _begin_again(self, index: Index, why: str) -> None:

@@ -56,6 +56,8 @@ class Unrepeatable(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """A drill found that stored states have parted: snapshots after this index hold what is not the same everywhere."""
     body: bytes = b""
     """Of the request."""
+    again: bool = False
+    """Its sender knew that the command's letter had been dropped. Otherwise such a note is late, and is ignored."""
 
     @property
     def since(self) -> Index:
@@ -68,7 +70,7 @@ class Resume(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
     index: Index
     for_good: bool = True
-    """Later complaints about this command are ignored. Not if one copy alone failed at it: others may yet."""
+    """Late complaints about this command are ignored. Not if one copy alone failed at it: others may yet."""
 
 
 Note = Report | SetAside | Unrepeatable | Resume

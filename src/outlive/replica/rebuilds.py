@@ -1,7 +1,8 @@
-"""How often a copy that differs from the majority is rebuilt, before it is given up.
+"""How often a copy that differs from the majority is rebuilt, before it gives up.
 
 One rebuild cures what was an accident. A service that fails where the others succeeded may only be loading, so it gets
 more time at each start. A copy that still differs after that can't be kept the same, and tells the others.
+It is still tried every few seconds: the service may be mended, or an operator may accept what it does now.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from outlive.replica.majority import Majority, Trouble
 
 log = structlog.get_logger(room="replica")
 
-LOADING = ": if the service was only starting, give --ready PATH; else this becomes a dead letter in a few minutes"
+LOADING = ": unless that passes, it becomes a dead letter in a few minutes; a service that loads needs --ready PATH"
 DIFFERENCES_MAX = 3
 """A copy that differs so often in a row, at whichever commands, can't be kept the same. At one command, twice is."""
 
@@ -40,14 +41,14 @@ class Rebuilds:
         if not self.pause:
             self._failing_since = now
         why = trouble.why
-        if trouble.local and self.pause < limits.LOADING_SECONDS_MAX:
+        if trouble.transient and self.pause < limits.LOADING_SECONDS_MAX:
             self._wait_longer(now)
             why += LOADING
         elif trouble.counts and self._is_one_too_many(trouble):
             why = self._give_up(trouble)
         else:
             self._in_a_row += trouble.counts
-            self._majority.believes_503 |= trouble.local  # no service loads for this long
+            self._majority.believes_503 |= trouble.transient  # no service loads for this long
         if trouble.counts:
             self._last = trouble
         named = f" ({request_line(trouble.request)})" if trouble.request else ""

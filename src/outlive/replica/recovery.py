@@ -299,7 +299,7 @@ class Recovery:
                 # It, or those behind it, may have been executed or not. Alone on a rebuilt service it will show.
                 if ended:
                     self._note_end()
-                self._suspect("ended")
+                self._suspect("ended")  # a lost connection counts as that, too
                 if not (ended or self._lane.single_use):
                     log.warning("calls were lost with their connection: each gets its own from now on")
                     self._lane.single_use = True  # so that the failure of a connection is that of its call
@@ -326,7 +326,10 @@ class Recovery:
             self._majority.rulings.failed(first, cause, alone=alone)
 
     def _note_end(self) -> None:
-        """Have it looked into why the service ended, unless that is asked of a command that nobody has answered yet."""
+        """Have it looked into why the service ended, unless that is asked of a command that nobody has answered yet.
+
+        Call it before `_suspect`, which makes the applier forget what was at the service.
+        """
         if self._applier.current_index <= self._majority.agreement.agreed:
             self._inquest.service_ended()
 

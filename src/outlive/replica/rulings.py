@@ -69,6 +69,14 @@ class _Since(NamedTuple):
     began_at: float
 
 
+class _Before(NamedTuple):
+    """What the notes before the place that the log is read from have led to, as a snapshot has it."""
+
+    letters: dict[Index, Letter]
+    dealt_with: frozenset[Index]
+    undone: dict[ReplicaId, Index]
+
+
 class Rulings:
     """What the log says about commands that can't be executed, and this replica's part in it.
 
@@ -96,12 +104,7 @@ class Rulings:
         """A command that only an operator can decide about; 0 if there is none."""
         self.fatal: Letter | None = None
         """The service ends soon after its answer to this command, each time: only an operator can have it undone."""
-        self._inherited: dict[Index, Letter] = {}
-        """Dead letters from before the place that the log is read from."""
-        self._dealt_with: frozenset[Index] = frozenset()
-        """Those that an operator had dropped by then."""
-        self._unable_before: dict[ReplicaId, Index] = {}
-        """Whose copies failed by then what had succeeded."""
+        self._before = _Before({}, frozenset(), {})
         self._me = me
         self._ordering = ordering
         self._ahead = ahead
@@ -138,9 +141,7 @@ class Rulings:
         And as long as one after the other ends, it is not for want of a decision that nothing is answered.
         """
         self._held = self._next = _Since(0, 0.0)
-        self._inherited = {**sessions.letters}
-        self._dealt_with = frozenset(sessions.dealt_with)
-        self._unable_before = {**sessions.unable}
+        self._before = _Before({**sessions.letters}, frozenset(sessions.dealt_with), {**sessions.undone})
 
     def remember(self, at: Index, note: Note | None, sessions: SessionTable, time_ms: int) -> None:
         """Write into `sessions` what came of the note at index `at`, once the applier has come there.
@@ -150,15 +151,16 @@ class Rulings:
         """
         if isinstance(note, Resume):
             ruling = self.of(at)
-            if ruling is None or ruling.at != note.index:  # else the copies still differ after that
+            if ruling is None or ruling.blamed != note.index:  # else the copies still differ after that
                 sessions.drop(note.index, for_good=note.for_good)
-        elif isinstance(note, Unrepeatable) and note.index not in sessions.dealt_with:
+        elif isinstance(note, Unrepeatable) and (note.again or note.index not in sessions.dealt_with):
+            sessions.dealt_with.pop(note.index, None)
             earlier = sessions.letters.get(note.index)  # each copy that fails at the command sends a note
             sessions.keep(self._letter_of(at, note, time_ms if earlier is None else earlier.time_ms))
-            if note.undone:
-                sessions.unable[note.replica] = note.index
-            else:  # as in `_halt`: a copy that starts from a snapshot must count the same replicas
-                sessions.unable.pop(note.replica, None)
+            if note.undone:  # whether writes stop depends on these, and all copies must decide that alike
+                sessions.undone[note.replica] = note.index
+            else:  # the rest only excuses answers, and a copy that starts from here does not give those again
+                sessions.undone.pop(note.replica, None)
 
     def _letter_of(self, at: Index, note: Unrepeatable, time_ms: int) -> Letter:
         if self.halts.cover(at + 1, note.index):
@@ -253,11 +255,15 @@ class Rulings:
         self._save()
 
     def disown(self, note: Unrepeatable) -> None:
-        """Tell that this copy can't give an agreed answer again, until the log says so."""
-        told = self.unable.get(self._me)
-        if note.index not in self._resumed and (told is None or told.index != note.index):
-            self._disowned = note
-            self.tell(note)
+        """Tell that this copy can't give an agreed answer again, until the log says so.
+
+        An operator who accepted another body has not accepted that the command fails. Without a new letter for that,
+        all copies would be rebuilt for ever, and there would be nothing to drop.
+        """
+        told, again = self.unable.get(self._me), note.index in self._dealt_with
+        if (note.undone or not again) and (told is None or told.index != note.index):
+            self._disowned = msgspec.structs.replace(note, again=again)
+            self.tell(self._disowned)
 
     def tell(self, note: Note) -> bool:
         """Have a note ordered; False if that is not possible now."""
@@ -293,14 +299,14 @@ class Rulings:
     def _begin(self) -> None:
         self._reports: dict[Index, dict[ReplicaId, Report]] = {}
         self._single: dict[Index, Ruling] = {}
-        self.halts = Halts(self._inherited.values())
+        self.halts = Halts(self._before.letters.values())
         self.retrials: dict[Index, Retrial] = {}
         """By the index of the note that had writes go on."""
-        self._resumed = {*self._dealt_with}
+        self._dealt_with = {*self._before.dealt_with}
         """Commands of which an operator has said that writes go on."""
         self.unable = {
             replica: Unrepeatable(replica, index, b"", "", undone=True)
-            for replica, index in self._unable_before.items()
+            for replica, index in self._before.undone.items()
         }
         """Whose copies can't give an agreed answer again."""
 
@@ -311,27 +317,30 @@ class Rulings:
             if not note.answer and note.index in self._suspects and note.index != self._trying:
                 self.report(note.index, note.cause)
         elif isinstance(note, SetAside):
-            if self.of(note.index) is None and note.index not in {*self._inherited, *self._dealt_with}:
+            if self.of(note.index) is None and note.index not in {*self._before.letters, *self._before.dealt_with}:
                 self.on_snapshots_invalid(note.index, at)  # if it was answered, snapshots since then hold it,
                 self.on_excused(note.index, at, True)  # and later answers may rest on it
                 if note.index <= self._ahead.trimmed:
                     log.error("a command can't be undone here: the log begins after it", index=note.index, hint=REPLACE)
                 self._set_aside(Ruling(note.index, "operator"))
         elif isinstance(note, Unrepeatable):
-            self._halt(at, note)
+            self._on_unrepeatable(at, note)
         else:
             self._resume(at, note.index, for_good=note.for_good)
 
-    def _halt(self, at: Index, note: Unrepeatable) -> None:
-        """Refuse all writes. If most copies can't give the agreed answers again, none is held to them any more.
+    def _on_unrepeatable(self, at: Index, note: Unrepeatable) -> None:
+        """Decide what follows when a copy can't give an agreed answer again.
 
-        Not so if what had succeeded fails now: then they would serve without it, and only an operator may accept that.
-        As long as it does so at few copies, those may be sick. They stay away, and the others go on.
+                                at few copies              at most copies
+        a success is `undone`   they may be sick, and      writes are refused, and the copies stay away:
+                                stay away; writes go on    only an operator may accept the loss
+        any other difference    writes are refused         the same, and nobody is held to the answers since
         """
         if note == self._disowned:
             self._disowned = None
-        if note.index in self._resumed:
+        if note.index in self._dealt_with and not note.again:
             return
+        self._dealt_with.discard(note.index)
         self.unable[note.replica] = note
         voters = self._ahead.electorate
         undone = [one for one in self.unable.values() if one.undone and one.replica in voters.voters]
@@ -354,7 +363,7 @@ class Rulings:
         undone = {one.replica for one in self.unable.values() if one.index == index and one.undone}
         lost = len({*voters.voters} - undone) < voters.majority
         if for_good:
-            self._resumed.add(index)
+            self._dealt_with.add(index)
         if self._disowned is not None and self._disowned.index == index:
             self._disowned = None
         self.unable = {replica: unable for replica, unable in self.unable.items() if unable.index != index}
@@ -372,8 +381,8 @@ class Rulings:
             return
         if index in self.retrials:
             ruling = self.halts.go_on(index)
-            self._resumed.discard(ruling.at)
-            log.error("copies still differ", index=ruling.at, differing=ruling.differing)
+            self._dealt_with.discard(ruling.blamed)
+            log.error("copies still differ", index=ruling.blamed, differing=ruling.differing)
             self.on_ruled(index)
         elif len({report.answer for report in reports if report.answer}) > 1:
             self._set_aside(Ruling(index, "differs", _differing(reports)))
@@ -382,14 +391,14 @@ class Rulings:
 
     def _set_aside(self, ruling: Ruling) -> None:
         if ruling.cause == "differs":
-            self.halts.begin(ruling.at, ruling)
+            self.halts.begin(ruling.blamed, ruling)
         else:
-            self._single[ruling.at] = ruling
-        self._suspects.pop(ruling.at, None)
-        if self.fatal is not None and self.fatal.index == ruling.at:
+            self._single[ruling.blamed] = ruling
+        self._suspects.pop(ruling.blamed, None)
+        if self.fatal is not None and self.fatal.index == ruling.blamed:
             self.fatal = None
-        log.error("command is set aside", index=ruling.at, cause=ruling.cause, differing=ruling.differing)
-        self.on_ruled(ruling.at)
+        log.error("command is set aside", index=ruling.blamed, cause=ruling.cause, differing=ruling.differing)
+        self.on_ruled(ruling.blamed)
 
     # --- as time passes ----------------------------------------------------------------------------------------------
 

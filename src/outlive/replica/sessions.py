@@ -101,7 +101,7 @@ class _LetterSlice(msgspec.Struct, frozen=True, array_like=True, tag=3, forbid_u
 
     rows: list[Letter]
     dealt_with: list[Index] = []
-    unable: dict[ReplicaId, Index] = {}
+    undone: dict[ReplicaId, Index] = {}
 
 
 _Slice = _SessionSlice | _BurialSlice | _KeySlice | _LetterSlice
@@ -126,7 +126,7 @@ class SessionTable:
         """Commands that were set aside, oldest first."""
         self.dealt_with: dict[Index, None] = {}
         """Those whose letters an operator has dropped, in that order: what is said of them later comes too late."""
-        self.unable: dict[ReplicaId, Index] = {}
+        self.undone: dict[ReplicaId, Index] = {}
         """Whose copies fail a command that had succeeded: too many of them, and writes are refused."""
 
     def __len__(self) -> int:
@@ -183,7 +183,7 @@ class SessionTable:
     def drop(self, index: Index, *, for_good: bool = True) -> None:
         """Drop the dead letter of a command; see `Resume`."""
         self.letters.pop(index, None)
-        self.unable = {replica: failed for replica, failed in self.unable.items() if failed != index}
+        self.undone = {replica: failed for replica, failed in self.undone.items() if failed != index}
         if for_good:
             self.dealt_with[index] = None
         if len(self.dealt_with) > limits.LETTERS_MAX:
@@ -199,7 +199,7 @@ class SessionTable:
         Equal tables give equal slices. A slice ends at a multiple of SESSION_SLICE positions, so that tables at
         different indices have most of them in common.
         """
-        letters = _LetterSlice([*self.letters.values()], [*self.dealt_with], self.unable.copy())
+        letters = _LetterSlice([*self.letters.values()], [*self.dealt_with], self.undone.copy())
         return _slices(self._sessions.copy(), self._burials.copy(), self._keys.blocks(), letters)
 
     @classmethod
@@ -226,7 +226,7 @@ class SessionTable:
         elif isinstance(part, _LetterSlice):
             self.letters = {letter.index: letter for letter in part.rows}
             self.dealt_with = dict.fromkeys(part.dealt_with)
-            self.unable = part.unable
+            self.undone = part.undone
         else:
             self._tombstones.update((request_id, until) for until, request_id in part.rows)
             self._burials.extend(part.rows)
@@ -256,7 +256,7 @@ def _slices(
         yield _frame(_BurialSlice(list(graves)))
     for block in keys:
         yield _frame(_KeySlice(block))
-    if letters.rows or letters.dealt_with or letters.unable:
+    if letters.rows or letters.dealt_with or letters.undone:
         yield _frame(letters)
 
 

@@ -6,8 +6,9 @@ uvicorn lottery:app
 import asyncio
 import random
 import time
+from pathlib import Path
 
-from fastapi import FastAPI, HTTPException
+from fastapi import FastAPI, HTTPException, Response
 from fastapi.responses import StreamingResponse
 
 SECONDS_VALID = 5
@@ -46,6 +47,17 @@ async def admit(number: float, valid_until: float):
         raise HTTPException(401)
     numbers.append(number)
     return {"count": len(numbers)}
+
+
+@app.post("/bets", status_code=201)
+async def bet(number: float, odds_file: str, response: Response):
+    """Goes by what is outside the service."""
+    odds = await asyncio.to_thread(Path(odds_file).read_text)
+    if odds == "closed":
+        response.status_code = 200
+    else:
+        numbers.append(number)
+    return {"odds": odds}
 
 
 @app.post("/sealed-draws", status_code=201)
