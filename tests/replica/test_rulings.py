@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -24,12 +25,15 @@ from outlive.wire import decode_batch
 
 
 @pytest.fixture
-async def three(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Three:
+async def three(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Three]:
     monkeypatch.setattr(limits, "SWEEP_SECONDS", 0.005)
     monkeypatch.setattr(limits, "UNDECIDED_SECONDS", 0.05)
     monkeypatch.setattr(limits, "REPROPOSE_SECONDS", 0.05)
     monkeypatch.setattr(limits, "REST_SECONDS", 0.0)
-    return Three(tmp_path, 3)
+    three = Three(tmp_path, 3)
+    yield three
+    for view in three.views.values():
+        view.close()
 
 
 def causes(three: Three, index: int = 1) -> list[str | None]:

@@ -209,6 +209,7 @@ class Majority:
     def close(self) -> None:
         """Say nothing more, and have what was said reach the disk."""
         self.agreement.close()
+        self.rulings.close()
 
     def _on_minority(self, difference: WrongAnswer) -> None:
         index, ours, agreed = difference

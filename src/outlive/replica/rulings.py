@@ -402,9 +402,13 @@ class Rulings:
 
     # --- as time passes ----------------------------------------------------------------------------------------------
 
+    def close(self) -> None:
+        """Stop sweeping, or a report may be saved while the event loop shuts down, which fails."""
+        self._sweeping.cancel()
+
     def _sweep(self) -> None:
         """Let go of what is agreed by now, tell again what did not get into the log, and have the applier ask again."""
-        self._loop.call_later(limits.SWEEP_SECONDS, self._sweep)
+        self._sweeping = self._loop.call_later(limits.SWEEP_SECONDS, self._sweep)
         agreed, now = self._agreement.agreed, self._loop.time()
         in_question = self._suspects or self._cannot_report or self._mine
         self._suspects = {index: cause for index, cause in self._suspects.items() if index > agreed}
