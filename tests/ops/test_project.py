@@ -164,13 +164,43 @@ def test_variables_lead_into_the_place(project: Path) -> None:
     """So does the import of a package that is installed in editable mode, by way of a file that names its directory."""
     ours = {"HOME": "/h", "DB": f"sqlite:///{project}/todo.db", "PYTHONPATH": "/lib"}
     always = {"PWD": "PLACE", "PYTHONDONTWRITEBYTECODE": "1", "DB": "sqlite:///PLACE/todo.db"}
-    assert Project(project, large=False).variables(ours, "PLACE") == always
+    assert Project(project, large=False).variables(ours, "PLACE", "app") == always
     packages = project / ".venv" / "lib" / "python3.13" / "site-packages"
     packages.mkdir(parents=True)
     (packages / "my.pth").write_text(f"import os\n/elsewhere\n{project}/src\n")
     found = Project(project, large=False)
-    assert found.variables(ours, "PLACE") == always | {"PYTHONPATH": "PLACE/src:/lib"}
-    assert found.variables({}, "PLACE")["PYTHONPATH"] == "PLACE/src"
+    assert found.variables(ours, "PLACE", "app") == always | {"PYTHONPATH": "PLACE/src:/lib"}
+    assert found.variables({}, "PLACE", "app")["PYTHONPATH"] == "PLACE/src"
+
+
+def test_a_package_that_setuptools_finds_by_a_hook_is_imported_from_the_place(project: Path) -> None:
+    """The environment is outside the project, as Poetry and conda have it."""
+    environment = project.parent / "environment"
+    write(environment, "bin/shop")
+    (environment / "bin" / "shop").chmod(0o755)
+    finder = environment / "lib" / "python3.11" / "site-packages" / "__editable___shop_1_0_finder.py"
+    finder.parent.mkdir(parents=True)
+    finder.write_text(f"MAPPING: dict[str, str] = {{'shop': '{project}/shop', 'other': '/elsewhere/other'}}\n")
+    found = Project(project, large=False).variables({"PATH": f"{environment}/bin"}, "PLACE", "shop")
+    assert found["PYTHONPATH"] == "PLACE"
+
+
+def test_workspaces_lead_into_the_copy_and_libraries_do_not(project: Path) -> None:
+    modules = project / "node_modules"
+    write(project, "packages/store/cli.js")
+    write(modules, "express/index.js", "@types/node/index.d.ts", ".bin/tsc", "@shop/theme/index.js")
+    (modules / "@shop" / "store").symlink_to("../../packages/store")
+    (modules / ".bin" / "store").symlink_to("../@shop/store/cli.js")
+    assert {name: link for name, link in copied(project).items() if name.startswith("node_modules")} == {
+        "node_modules/.bin/store": "-> ../../packages/store/cli.js",
+        "node_modules/.bin/tsc": f"-> {modules}/.bin/tsc",
+        "node_modules/@shop/store": "-> ../../packages/store",
+        "node_modules/@shop/theme": f"-> {modules}/@shop/theme",
+        "node_modules/@types": f"-> {modules}/@types",
+        "node_modules/express": f"-> {modules}/express",
+    }
+    version = Project(project, large=False).copy(project.parent / "copy")
+    assert not [name for name in version if name.startswith("node_modules")], "libraries are not compared"
 
 
 def test_paths_into_the_project_lead_into_the_place(tmp_path: Path) -> None:

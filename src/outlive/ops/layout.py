@@ -74,7 +74,7 @@ def _app_config(run: RunConfig, layout: Layout, port: int) -> AppConfig:
     return AppConfig(
         address=f"{HOST}:{port}",
         command=layout.words(run.command, port),
-        env=layout.project.variables(child_environment({}), layout.place) if layout.project else {},
+        env=layout.project.variables(child_environment({}), layout.place, run.command[0]) if layout.project else {},
         ready=run.ready,
         start_seconds=run.start_seconds,
         pipeline=run.pipeline,

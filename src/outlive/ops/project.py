@@ -1,7 +1,8 @@
 """The user's project as copies of a service find it: copied when a run begins, and never written to.
 
     copied      the files below the working directory. A link that leads out of it is replaced by what it leads to
-    linked      .venv, venv and node_modules: large, and bound to their path. Copies read the user's own
+    linked      .venv, venv and node_modules: large, and bound to their path. Copies read the user's own, but for
+                packages of the project itself that are installed there
     left out    .git, __pycache__, caches (.*_cache), what runs keep, files that our own output goes to, sockets and
                 pipes, and links to nothing outside
 
@@ -39,8 +40,11 @@ HIDDEN = re.compile(r"(?:^|/)\.[^/]*/")
 """Found in the name of what lies in a hidden directory."""
 LEFT_OUT = re.compile(rf"\.git|{CACHE.pattern}")
 
-PTH_FILES = "lib/python*/site-packages/*.pth"
+PTH_FILES = "lib/python*/*-packages/*.pth"
 """Each line names a directory to import from, or is code that we leave alone (Python's `site` module)."""
+FINDERS = "lib/python*/*-packages/__editable___*_finder.py"
+"""What setuptools installs instead where a project has no `src`: it names each package and module by its path."""
+QUOTED_PATH = re.compile(r"'(/[^']+)'")
 
 Inode = tuple[int, int]
 
@@ -99,7 +103,7 @@ class Project:
             for name, source, link in self._parts:
                 if link is not None:
                     (to / name).symlink_to(link)
-                    if source.name not in LINKED and source != self._files:  # as in current -> releases/2
+                    if LINKED.isdisjoint(Path(name).parts) and source != self._files:  # as in current -> releases/2
                         digests[_shown(name)] = f"link to {_shown(link)}"
                 elif source.is_dir():
                     (to / name).mkdir()
@@ -114,22 +118,25 @@ class Project:
             raise _unreadable(error) from error
         return {name: digest for name, digest in digests.items() if name != PROJECT_FILE and not HIDDEN.search(name)}
 
-    def variables(self, ours: Mapping[str, str], place: str) -> dict[str, str]:
-        """Return what is different in the environment of a copy of the service that runs in `place`."""
+    def variables(self, ours: Mapping[str, str], place: str, program: str) -> dict[str, str]:
+        """Return what is different in the environment of a copy of the service, `program`, that runs in `place`."""
         own = {name: new for name, value in ours.items() if (new := moved(value, self.root, place)) != value}
-        if imported := [moved(path, self.root, place) for path in self._imported()]:
+        found = shutil.which(program, path=ours.get("PATH"))
+        if imported := [moved(path, self.root, place) for path in self._imported(found)]:
             before = own.get("PYTHONPATH", ours.get("PYTHONPATH"))
             own["PYTHONPATH"] = ":".join([*imported, *([before] if before else [])])
         # Without the last, Python would write beside the libraries that it imports, which are the user's.
         return own | {"PWD": place, "PYTHONDONTWRITEBYTECODE": "1"}
 
-    def _imported(self) -> list[str]:
-        """Return the directories of the project that its virtual environments import from ("editable" packages)."""
-        files = [
-            file for name, source, _ in self._parts if Path(name).name in LINKED for file in source.glob(PTH_FILES)
-        ]
-        lines = [line for file in files for line in file.read_text(errors="replace").splitlines()]
-        return [line for line in lines if Path(line).is_relative_to(self.root)]
+    def _imported(self, program: str | None) -> list[str]:
+        """Return the directories of the project that Python imports from by their paths ("editable" packages).
+
+        The environment may be in the project, or wherever the program is: Poetry and conda keep theirs elsewhere.
+        """
+        environments = [source for name, source, _ in self._parts if Path(name).name in LINKED]
+        environments += [Path(program).absolute().parent.parent] if program else []
+        paths = dict.fromkeys(path for environment in environments for path in _editable(environment))
+        return [path for path in paths if Path(path).is_relative_to(self.root)]
 
     def _limited(self, *, large: bool) -> Iterator[Part]:
         """Yield all parts, unless they are too large."""
@@ -155,7 +162,9 @@ class Project:
             name = str(source.relative_to(self.root))
             link = self._link(entry) if source != self._files else _to_work(name)
             link = link or self._link_into_files(source, name)
-            if link is not None:
+            if entry.name == "node_modules" and self._has_own_packages(source):
+                yield from self._modules(source)
+            elif link is not None:
                 yield Part(name, source, link)
             elif LEFT_OUT.fullmatch(entry.name) or not (entry.is_dir() or entry.is_file()):
                 continue
@@ -165,6 +174,32 @@ class Project:
             elif (inode := _inode(entry.stat())) not in above and not is_run_directory(source):
                 yield Part(name, source, None)
                 yield from self._below(source, (*above, inode))
+
+    def _modules(self, directory: Path) -> Iterator[Part]:
+        """Yield a `node_modules` that has packages of the project in it, as workspaces make it, with a link for each.
+
+        Linked as a whole, it would lead all copies back to the user's own packages, and to the files that they write.
+        """
+        yield Part(str(directory.relative_to(self.root)), directory, None)
+        for source in sorted(directory.iterdir()):
+            name = source.relative_to(self.root)
+            if own := self._own_package(source):
+                yield Part(str(name), source, os.path.relpath(own, directory))
+            elif _is_group(source) and self._has_own_packages(source):
+                yield from self._modules(source)
+            else:
+                yield Part(str(name), source, str(self._linked / name))
+
+    def _has_own_packages(self, directory: Path) -> bool:
+        packages = directory.iterdir() if directory.is_dir() else ()
+        return any(self._own_package(one) or (_is_group(one) and self._has_own_packages(one)) for one in packages)
+
+    def _own_package(self, installed: Path) -> Path | None:
+        """Return where in the project this leads, if it is a link out of the libraries."""
+        real = Path(os.path.realpath(installed))
+        if installed.is_symlink() and real.is_relative_to(self.root):
+            return real if LINKED.isdisjoint(real.relative_to(self.root).parts) else None
+        return None
 
     def _link_into_files(self, source: Path, name: str) -> str | None:
         """Return the way to the working copy, for what is among the replicated files under another name.
@@ -185,6 +220,20 @@ class Project:
         directory = Path(entry.path).parent
         target = Path(os.path.normpath(directory / os.readlink(entry.path)))
         return os.path.relpath(target, directory) if target.is_relative_to(self.root) else None
+
+
+def _is_group(path: Path) -> bool:
+    """Say whether this holds packages of one scope, or the commands of all."""
+    return path.name.startswith(("@", ".bin")) and not path.is_symlink()
+
+
+def _editable(environment: Path) -> Iterator[str]:
+    """Yield the directories that a Python environment imports from, beside its own."""
+    for file in sorted(environment.glob(PTH_FILES)):
+        yield from file.read_text(errors="replace").splitlines()
+    for file in sorted(environment.glob(FINDERS)):
+        mapping = (line for line in file.read_text(errors="replace").splitlines() if line.startswith("MAPPING"))
+        yield from map(os.path.dirname, QUOTED_PATH.findall("".join(mapping)))
 
 
 def _to_work(name: str) -> str:
