@@ -102,3 +102,28 @@ async def test_the_end_of_a_backend_is_the_end_of_a_service_with_its_state_in_me
         await until(service.is_dying)
     finally:
         await service.close()
+
+
+IN_A_THREAD = """
+const { Worker } = require("worker_threads");
+const server = 'require("http").createServer((_, answer) => answer.end()).listen(process.env.PORT, "127.0.0.1")';
+let worker;
+const start = () => (worker = new Worker(server, { eval: true }).on("exit", start));
+process.on("SIGUSR2", () => worker.terminate());
+start();
+"""
+
+
+async def test_a_server_that_is_started_again_within_its_process_has_ended(tmp_path: Path) -> None:
+    address, command = free_address(), ["node", "-e", IN_A_THREAD]
+    variables = {"PORT": address.rpartition(":")[2], "PATH": os.environ["PATH"]}
+    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
+    try:
+        await service.start_fresh()
+        process = psutil.Process(service.pid)
+        assert not service.is_dying()
+        process.send_signal(signal.SIGUSR2)
+        await until(service.is_dying)
+        assert process.status() != psutil.STATUS_ZOMBIE
+    finally:
+        await service.close()

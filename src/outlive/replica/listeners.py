@@ -43,6 +43,16 @@ def listening(pids: Iterable[int]) -> dict[int, set[Address]]:
     return {pid: places for pid, places in found.items() if places}
 
 
+def sockets_at(port: int, pids: Iterable[int]) -> list[str]:
+    """Return the descriptors, as paths in /proc, by which these processes listen at a port. Blocks."""
+    found: list[str] = []
+    for pid in pids:
+        with contextlib.suppress(psutil.Error):  # it has ended, which `Lives` tells, or we may not look
+            listeners = (one for one in psutil.Process(pid).net_connections("tcp") if one.status == psutil.CONN_LISTEN)
+            found += (f"/proc/{pid}/fd/{one.fd}" for one in listeners if one.laddr.port == port)
+    return found
+
+
 def has_several_workers(servers: Collection[int]) -> bool:
     """Say whether two of these processes were started by the same one."""
     return len({_stat(pid)[_PARENT] for pid in servers}) < len(servers)
@@ -74,6 +84,8 @@ class Lives:
         self._descriptors: dict[int, int] = {}
         self._stacks: dict[int, bytes] = {}
         """Where the stacks of those begin that are up: elsewhere, by chance, as soon as another program takes over."""
+        self._sockets: dict[str, str] = {}
+        """What descriptors in /proc lead to."""
 
     def add(self, pid: int) -> None:
         """Watch one more process."""
@@ -86,19 +98,25 @@ class Lives:
         else:
             self._loop.add_reader(descriptor, self._end)
 
-    def settle(self) -> None:
-        """Take them as they are now: one that replaces itself by another program, or by its own anew, has ended."""
+    def settle(self, sockets: Iterable[str] = ()) -> None:
+        """Take them as they are now: one that replaces itself by another program, or by its own anew, has ended.
+
+        So has one that closes any of these `sockets`: a server that is started again in a thread is as empty.
+        """
+        self._sockets = {path: _target(path) for path in sockets}
         self._stacks = {pid: _stat(pid)[_STACK] for pid in self._descriptors}
 
     def any_dying(self) -> bool:
         """Say whether one has ended, or is just about to: its connections close before anybody hears of it."""
-        if any(_stat(pid)[_STACK] != stack for pid, stack in self._stacks.items()):
+        replaced = any(_stat(pid)[_STACK] != stack for pid, stack in self._stacks.items())
+        if replaced or any(_target(path) != socket for path, socket in self._sockets.items()):
             self._end()
         return self.ended.is_set() or any(map(_is_dying, self._descriptors))
 
     def close(self) -> None:
         """Watch no more."""
         self._stacks.clear()
+        self._sockets.clear()
         while self._descriptors:
             _, descriptor = self._descriptors.popitem()
             self._loop.remove_reader(descriptor)
@@ -107,6 +125,13 @@ class Lives:
     def _end(self) -> None:
         self.close()
         self.ended.set()
+
+
+def _target(descriptor: str) -> str:
+    try:
+        return os.readlink(descriptor)
+    except OSError:  # it is closed
+        return ""
 
 
 def _is_dying(pid: int) -> bool:

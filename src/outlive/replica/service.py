@@ -28,7 +28,7 @@ from outlive import limits
 from outlive.addresses import Address, join_address, split_address
 from outlive.errors import Misuse, NetworkRefused
 from outlive.replica.heartbeat import LOOK_SECONDS, lack, listens
-from outlive.replica.listeners import UNSEEN, Lives, has_late_sibling, has_several_workers, listening
+from outlive.replica.listeners import UNSEEN, Lives, has_late_sibling, has_several_workers, listening, sockets_at
 from outlive.replica.place import Place
 from outlive.replica.processes import MARK, Processes
 
@@ -135,7 +135,7 @@ class ChildService:
             if not lacking:
                 for pid in places if self._in_memory else servers:
                     self._lives.add(pid)
-                self._lives.settle()
+                self._lives.settle(await asyncio.to_thread(sockets_at, self._port, servers) if self._in_memory else ())
                 if self._in_memory and has_several_workers(servers):
                     log.warning("the service has several workers", hint=ONE_WORKER)
                 self._servers, self._up_at = servers, time.clock_gettime(time.CLOCK_BOOTTIME)
