@@ -419,11 +419,27 @@ def test_a_replica_ends_if_the_majority_has_another_log(crowd: Crowd) -> None:
     crowd.pass_time(2 * limits.SNAPSHOT_HEARD_SECONDS)
 
 
+def test_the_last_answer_before_a_crash_shows_another_log_too_and_its_replica_stays_away(crowd: Crowd) -> None:
+    """That it was agreed is only written along with the next one."""
+    one, two, three_ = three(crowd)
+    crowd.away = {ONE}
+    one.give(*answers_to(b"one", 1))
+    for copy in (two, three_):
+        copy.give(*answers_to(b"two", 7))
+    crowd.pass_time()
+    crowd.away = set()
+    with pytest.raises(StorageBroken, match="most replicas have another log than this one, up to command 1"):
+        crowd.pass_time(1)
+    with pytest.raises(StorageBroken, match=r"another log .* \(delete .*refused to start it all the same"):
+        one.restart()
+
+
 def test_two_replicas_with_different_logs_do_not_go_on_without_the_third(crowd: Crowd) -> None:
     give_two_logs(crowd)
     crowd.away = {THREE}
     with pytest.raises(StorageBroken, match="another log"):
         crowd.pass_time(2 * limits.SNAPSHOT_HEARD_SECONDS)
+    assert not [*crowd.directory.glob("*.refused")], "either may have the same as the third"
 
 
 def test_messages_that_make_no_sense_are_refused(crowd: Crowd) -> None:

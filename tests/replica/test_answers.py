@@ -55,7 +55,7 @@ def test_what_is_noise_can_be_told() -> None:
     ("other", "part"),
     [
         (answer(status=503), "status 503, not 201"),
-        (answer(head=HEAD + b"Set-Cookie: session=1\r\n"), "a header field (Content-Type, Location, Set-Cookie)"),
+        (answer(head=HEAD + b"Set-Cookie: session=1\r\n"), "a header field (among Content-Type, Location, Set-Cookie)"),
         (answer(body=b"[]"), "the body"),
     ],
 )

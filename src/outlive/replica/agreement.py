@@ -300,10 +300,13 @@ class Agreement:
             self._ask(sender)
 
     def _has_other_log(self, message: Answers, known: Peer | None) -> bool:
-        """Say whether what a peer agreed on last answered other requests; what is `known` if that can't be compared."""
+        """Say whether what a peer agreed on last answered other requests; what is `known` if that can't be compared.
+
+        This copy's own answers count, too: after a crash, it may not know that the last of them were agreed.
+        """
         told = Ledger(message.first - len(message.before) // DIGEST_BYTES, message.before + message.digests)
-        last = min(message.agreed, self.agreed)
-        first = max(told.first, self._ledger.first, last - limits.ANSWERS_OVERLAP + 1)
+        first = max(told.first, self._ledger.first, min(message.agreed, self.agreed) - limits.ANSWERS_OVERLAP + 1)
+        last = min(message.agreed, self._ledger.last)
         if first > last:
             return known is not None and known.has_other_log
         return of_other_requests(told.run(first, last), self._ledger.run(first, last))
@@ -315,7 +318,10 @@ class Agreement:
         others = {replica for replica, one in self._peers.items() if one.has_other_log}
         company = [voter for voter in electorate.voters if voter not in others and self._is_here(voter)]
         if len(company) < electorate.majority:
-            raise LogsDiffer(f"most replicas have another log than this one, up to command {self.agreed}")
+            what = f"most replicas have another log than this one, up to command {self._ledger.last}"
+            if len(others & {*electorate.voters}) >= electorate.majority:  # else one who is away may have ours
+                self._ledger.refuse_starts(what)
+            raise LogsDiffer(what)
 
     def _may_ask(self) -> bool:
         """Say whether it is not just now that somebody was asked: all who know more tell so with each message."""

@@ -120,7 +120,7 @@ def differing_part(one: bytes, other: bytes, parts: Iterable[str]) -> str:
     if one[:2] != other[:2]:
         return f"status {_code(one)}, not {_code(other)}"
     fields = ", ".join(name for name in parts if name not in ("status", "body"))
-    field = f"a header field ({fields})" if fields else "a header field"
+    field = f"a header field (among {fields})" if fields else "a header field"
     differing = [name for name, here in ((field, slice(4, 8)), ("the body", slice(8, 16))) if one[here] != other[here]]
     return " and ".join(differing)
 
@@ -193,7 +193,7 @@ def _excused(digest: bytes, *, lost: bool) -> bytes:
 
 def of_other_requests(one: bytes, other: bytes) -> bool:
     """Say whether two runs of digests are of different logs. Some digests tell nothing of the request."""
-    starts = range(2, min(len(one), len(other)), DIGEST_BYTES)
+    starts = range(2, 0 if one == other else min(len(one), len(other)), DIGEST_BYTES)
     pairs = ((one[start : start + 2], other[start : start + 2]) for start in starts)
     return any(here != there and _NO_REQUEST not in (here, there) for here, there in pairs)
 
