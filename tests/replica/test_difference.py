@@ -206,6 +206,11 @@ def test_digits_count_that_a_float_does_not_hold(pair: Pair) -> None:
     assert [str(place) for place in found] == ["/1", "/3"]
 
 
+def test_a_name_that_comes_twice_counts_twice(pair: Pair) -> None:
+    found = pair.of(json.dumps({7: "one", "7": "one"}).encode(), b'{"7": "one"}')
+    assert [str(place) for place in found] == ["/7 (no. 2 of that name), which only one has"]
+
+
 def test_a_row_or_a_table_more_is_a_difference(pair: Pair) -> None:
     filled(pair.places[0], ["a"])
     filled(pair.places[1], ["a", "b"])

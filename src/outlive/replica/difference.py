@@ -196,7 +196,18 @@ def _document(path: Path) -> Any:
     """Return the values in a file. Raises ValueError if it is no JSON, or too much to be held."""
     if path.stat().st_size > limits.DRILL_JSON_BYTES_MAX:
         raise ValueError("too large")
-    return json.loads(path.read_bytes(), parse_float=_exact, parse_constant=str)  # a NaN does not equal itself
+    # A NaN does not equal itself.
+    return json.loads(path.read_bytes(), parse_float=_exact, parse_constant=str, object_pairs_hook=_members)
+
+
+def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Keep a name that comes twice, as Python writes the keys 7 and "7", or a restore that loses one would pass."""
+    members: dict[str, Any] = {}
+    seen: dict[str, int] = {}
+    for name, value in pairs:
+        seen[name] = seen.get(name, 0) + 1
+        members[name if seen[name] == 1 else f"{name} (no. {seen[name]} of that name)"] = value
+    return members
 
 
 def _exact(number: str) -> float | str:
