@@ -126,13 +126,34 @@ def test_another_version_of_the_service_is_admitted_while_nothing_was_asked(tmp_
     assert directory.admit(cluster, one).versions == [one]
     assert directory.kept == tmp_path / "before-1"
     before = RunDirectory(directory.kept)
-    assert before.known_cluster() == cluster, "where the old one can go on"
+    assert before.known_cluster() == msgspec.structs.replace(cluster, left_at=1), "where the old one can go on"
     assert before.admit(cluster, two) == cluster
     directory.admit(cluster, one)
     assert directory.kept == tmp_path / "before-2", "what clients wrote to the old one since is not replaced"
     anew = directory.cluster(3, "sync", "raft", fresh=True)
     assert (anew.versions, len(anew.members)) == ([], 3)
     directory.admit(anew, one)
+
+
+def test_a_directory_is_refused_once_the_version_before_has_taken_writes(tmp_path: Path) -> None:
+    def write(directory: RunDirectory, slot: int) -> Path:
+        data = directory.replica("r1") / "data"
+        store = LmdbStore(data, Identity(cluster.cluster, ReplicaId(1), 1, cluster.consensus))
+        store.commit([Persist(1, BALLOT, [(slot, value(slot))], slot)])
+        store.close()
+        return data
+
+    usual, before = RunDirectory(tmp_path), RunDirectory(tmp_path / "before-1")
+    cluster = usual.admit(usual.cluster(1, "sync", "paxos"), Version(["one"], {}))
+    made(SnapshotStore(write(usual, 1) / "snapshots", cluster.cluster), 1, cluster=cluster.cluster)
+    cluster = usual.admit(cluster, Version(["two"], {}))
+    before.claim()
+    before.release()
+    usual.refuse_if_left_behind(cluster)  # somebody only looked at it
+    write(before, 2)
+    with pytest.raises(IdentityRefused, match="before-1 has taken writes since the deploy"):
+        usual.refuse_if_left_behind(cluster)
+    usual.refuse_if_left_behind(usual.cluster(1, "sync", "paxos", fresh=True))
 
 
 def test_a_deploy_takes_its_own_state_from_a_copy_that_has_parted(tmp_path: Path) -> None:

@@ -71,7 +71,9 @@ class Child:
                 await self._restart_wait(wait)
                 wait = min(wait * 2, limits.BACKOFF_SECONDS_MAX)
             self.state = "stopped"
-            self._say(f"stopped ({FINAL_CODES.get(self.exit_code or 0, _end(self.exit_code))})")
+            why = FINAL_CODES.get(self.exit_code or 0, _end(self.exit_code))
+            gone = f"its directory is gone: `outlive members replace {self.name}`"
+            self._say(f"stopped ({why if self._stopping.is_set() or self._config.exists() else gone})")
         finally:
             self._signal(signal.SIGKILL)
             # A sidecar that was killed may have left some, which the next one would have ended.

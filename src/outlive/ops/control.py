@@ -133,7 +133,12 @@ class Control:
             return problem(404, "no_such_replica", f"no replica {name}", suggest(name, children))
         child = children[name]
         if child.pid is None:
-            return problem(409, "not_running", f"replica {name} is not running", "Wait until it has started again.")
+            hint = "Wait until it has started again."
+            if child.state == "stopped":
+                hint = (
+                    f"It has ended for good: `outlive logs` says why, `outlive members replace {name}` brings another."
+                )
+            return problem(409, "not_running", f"replica {name} is not running", hint)
         if verb == "kill":
             return _kill(child, query)
         (child.pause if verb == "pause" else child.resume)()

@@ -66,6 +66,8 @@ class ClusterInfo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Which directory the replicas have the files of, as seen from the project, if they are replicated."""
     snapshots_doubted: bool = False
     """A restore, or a drill, failed in the last run."""
+    left_at: int = 0
+    """In a `before-N`: the index of the last request when another version took over."""
 
 
 class RunDirectory:
@@ -148,6 +150,18 @@ class RunDirectory:
                 what = f"the state here was taken by driver {taken} - {self.path}"
                 raise Misuse(what, f"add {way}, as before; --fresh drops the state")
 
+    def refuse_if_left_behind(self, cluster: ClusterInfo) -> None:
+        """Raise IdentityRefused if a deploy was undone, and the old version has answered writes since."""
+        for before in map(RunDirectory, filter(is_run_directory, sorted(self.path.glob("before-*")))):
+            known = before.known_cluster()
+            if known is None or known.cluster != cluster.cluster or before.is_held():
+                continue
+            if max(replica.last_request() for replica in before._stopped(known)) > known.left_at:
+                raise IdentityRefused(
+                    f"{before.path.name} has taken writes since the deploy, and they are missing here - {self.path}",
+                    f"go on with --data-dir {before.path}; or move that elsewhere, to go on without them",
+                )
+
     def keep_to_files(self, cluster: ClusterInfo, files: str) -> ClusterInfo:
         """The cluster, which replicates this directory, or requests if none. Raises Misuse if it did otherwise."""
         if files and cluster.versions and not cluster.files:
@@ -198,7 +212,7 @@ class RunDirectory:
                 " (docs/snapshots.md), and see in its log that it did; --fresh drops them",
             )
         if all(replica.snapshot() for replica in replicas):
-            self.kept = self._copy_logs(replicas)
+            self.kept = self._copy_logs(cluster, replicas)
             source, parted = most_alike(replicas, ignored)
             for home in (replica.directory.parent for replica in parted):
                 # A `contract` service would be believed, and never be given the snapshot.
@@ -220,13 +234,14 @@ class RunDirectory:
             for number in cluster.members
         ]
 
-    def _copy_logs(self, replicas: list[Stopped]) -> Path:
+    def _copy_logs(self, cluster: ClusterInfo, replicas: list[Stopped]) -> Path:
         """Return a new data directory with the same logs."""
         to = next(path for number in itertools.count(1) if not (path := self.path / f"before-{number}").exists())
         try:
             for replica in replicas:
                 shutil.copytree(replica.directory, to / replica.directory.relative_to(self.path))
-            shutil.copy2(self.path / CLUSTER_NAME, to)
+            left_at = max(replica.last_request() for replica in replicas)
+            RunDirectory(to).remember(msgspec.structs.replace(cluster, left_at=left_at))
         except OSError as error:
             remove_tree(to)
             what = f"the logs of the version before can't be kept: {error} - {to}"
