@@ -330,6 +330,7 @@ async def test_options_may_go_only_so_far(door: Door) -> None:
         b"/STATE",
         b"//state",
         b"//host/state",
+        b"//a%2fb@c/state",
         b"/./state/",
         b"/a/../state",
         b"/%73tate",

@@ -172,10 +172,15 @@ class Front:
         return None
 
     def _may_be_private(self, target: bytes) -> bool:
-        """Services differ in what a ".." takes back, so with one of those the last name of a private path is enough."""
+        """Say whether some service may read a private path in this target.
+
+        They differ in what a ".." takes back, and in where the host ends after a leading "//". So with one of those,
+        the last name of a private path is enough.
+        """
         names = _SEPARATORS.split(unquote_to_bytes(target.partition(b"?")[0]).lower())
-        climbs = b".." in names and any(posixpath.basename(path) in names for path in self._private)
-        return climbs or not self._private.isdisjoint(_readings(target))
+        unclear = b".." in names or names[:2] == [b"", b""]
+        named = unclear and any(posixpath.basename(path) in names for path in self._private)
+        return named or not self._private.isdisjoint(_readings(target))
 
     def _answer_reserved(self, request: Request) -> Outcome:
         if request.method not in (b"GET", b"HEAD"):
@@ -223,7 +228,6 @@ def _readings(target: bytes) -> set[bytes]:
     """Return the paths that a lenient service may read in a target, so that none is reached by a disguise."""
     path = unquote_to_bytes(_PARAMETERS.sub(b"", target.partition(b"?")[0]))
     plain = [_PARAMETERS.sub(b"", each).replace(b"\\", b"/") for each in (path, path.partition(b"?")[0])]
-    plain += [each.lstrip(b"/").partition(b"/")[2] for each in plain if each.startswith(b"//")]  # as //host/path
     return {posixpath.normpath(b"/" + each.lstrip(b"/")).lower() for each in plain}
 
 
