@@ -25,6 +25,7 @@ from tests.replica.parts import (
     until,
 )
 
+from outlive import limits
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applier
 from outlive.replica.reads import (
@@ -38,7 +39,7 @@ from outlive.replica.reads import (
     Read,
     Reads,
 )
-from outlive.replica.upstream import Upstream
+from outlive.replica.upstream import CallFailed, Fate, Upstream
 from outlive.types import NOOP, Call, Index, Outcome, ReadMode, Reply
 
 GET = call(method=b"GET")
@@ -468,6 +469,21 @@ async def test_a_read_waits_for_the_write_under_way(contract: Copy, service: Tin
     service.answer = service.count
     writers[0].write(http(b"written"))
     assert (await contract.replied()).index == 1
+
+
+async def test_no_write_follows_a_read_that_the_service_may_still_be_at(
+    contract: Copy, service: TinyService, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 0.05)
+    failures: list[CallFailed] = []
+    contract.applier.on_call_failed = failures.append
+    service.answer = hang
+    for _ in range(2):
+        contract.take(ReadMode.STALE)
+    contract.ordering.deliver(batch_of(command(1)))
+    await until(lambda: len(contract.replies) == 2)
+    assert [failure.fate for failure in failures] == [Fate.SILENT], "the service is to be restarted, once"
+    assert contract.applier.last_sent == 0
 
 
 async def test_a_write_waits_for_the_reads_under_way(contract: Copy, service: TinyService) -> None:

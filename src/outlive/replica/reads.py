@@ -248,6 +248,9 @@ class Reads:
         read.index = max(read.index, self._applier.last_sent)  # the service may have shown what it is just doing
         self._applier.holds -= self._exclusive
         if self._exclusive:
+            if isinstance(answer, CallFailed) and answer.fate is Fate.SILENT and read.stretch == self._applier.stretch:
+                self._applier.stop()  # the service has to end, or it may yet store this read's index after a write's
+                self._applier.on_call_failed(answer)
             self._applier.advance()  # first: whoever is answered may come with another read at once
         quick = self._loop.time() - sent_at < limits.SAMPLE_SECONDS_MAX
         if quick and isinstance(answer, Outcome) and answer.status == 200:
