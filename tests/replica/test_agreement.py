@@ -406,6 +406,16 @@ def test_a_start_from_a_snapshot_forgets_no_answers_before_it(crowd: Crowd) -> N
     assert one.agreement._ledger.get(1) == answer(1)
 
 
+def test_the_last_answer_of_an_idle_cluster_is_kept_when_other_fields_are_ignored(crowd: Crowd) -> None:
+    """It is kept if the file says that it is agreed, and no later answer comes to bring that along."""
+    one, *_ = three(crowd, 1)
+    crowd.execute()
+    crowd.pass_time(2 * limits.ANSWERS_SYNC_SECONDS)
+    one.kind = b"another kind ..."
+    one.restart()
+    assert one.agreement.recalled == 1
+
+
 def answers_to(request_id: bytes, count: int) -> list[bytes]:
     return [to_request(request_id, answer(index)) for index in range(1, 1 + count)]
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 import errno
 from pathlib import Path
 
+import msgspec
 import pytest
 from tests.replica.parts import ALONE, WORLD, Echo, MemoryOrdering, batch_of, command, until
 from tests.replica.three import ONE, THREE, TWO, Three, digest_of
 
 from outlive import limits
 from outlive.durable import replace_file
+from outlive.ops.view import doubts
 from outlive.replica import majority
 from outlive.replica.letters import letter
 from outlive.replica.majority import Majority, MajorityOptions, Trouble
@@ -201,6 +203,31 @@ async def test_refusals_after_a_power_cut_are_believed_only_if_they_last(
         majority.believes_503 = True
     assert [(trouble.at, trouble.transient) for trouble in troubles] == [(1, True)]
     await until(lambda: majority.agreement.confirmed == 1)
+
+
+@pytest.mark.parametrize(("status", "rebuilds"), [(500, 1), (401, 0)])
+async def test_a_failure_of_what_may_have_succeeded_before_a_power_cut_is_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: int, rebuilds: int
+) -> None:
+    """After a 5xx the service gets time to load first."""
+    ordering, failure = MemoryOrdering(), Outcome(status, b"", b"")
+    before, since = (msgspec.structs.replace(command(name), time_ms=ms) for name, ms in ((1, 999), (2, 1001)))
+    ordering.deliver(batch_of(before, since))
+    channel = Echo(ordering)
+    majority = Majority(ONE, ordering, channel, tmp_path, lambda: 1000, lambda: bytes(16), MajorityOptions())
+    channel.agreement = majority.agreement
+    troubles: list[Trouble] = []
+    majority.on_rebuild = troubles.append
+    for _ in range(1 + rebuilds):
+        assert not majority.may_be_lost
+        majority.restart(0, 0, ALONE, SessionTable())
+        majority.record(1, before, failure, majority.digest_of(failure), more=False)
+        monkeypatch.setattr(limits, "WARM_UP_SECONDS", 0.0)
+    majority.record(2, since, failure, majority.digest_of(failure), more=False)
+    await until(lambda: majority.agreement.confirmed == 2)
+    assert len(troubles) == rebuilds
+    assert majority.may_be_lost == f"command 1 (POST /) has status {status} now"
+    assert majority.may_be_lost in doubts([{"may_be_lost": majority.may_be_lost}])[0]
 
 
 async def test_a_copy_that_did_what_failed_at_the_others_knows_so_after_a_restart(tmp_path: Path) -> None:

@@ -114,6 +114,7 @@ class ByRequests:
             "service_restart_wanted": copy.service.restart_wanted,
             "restarts": copy.service.restarts,
             "may_lack": copy.unconfirmed,
+            "may_be_lost": copy.majority.may_be_lost,
             "why_rebuilt": copy.recovery.why_rebuilt,
             "single_use": copy.lane.single_use,
             "connections": server.connections,

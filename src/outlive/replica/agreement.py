@@ -384,6 +384,7 @@ class Agreement:
         self._flush_soon(more=False)
         if not self._closed and self._loop.time() - self._synced_at >= limits.ANSWERS_SYNC_SECONDS:
             self._synced_at = self._loop.time()
+            self._ledger.mark(self.agreed)
             self._loop.run_in_executor(None, self._ledger.sync)
 
     def _is_here(self, replica: ReplicaId) -> bool:

@@ -47,7 +47,7 @@ class KeptLedger(Ledger):
     def __init__(self, path: Path, kind: bytes, *, first_life: bool) -> None:
         super().__init__(1)
         self.agreed_at_start: Index = 0
-        """All is agreed up to here, as far as the file tells; that is not written for its own sake."""
+        """All is agreed up to here, as far as the file tells; that is written up to a second late."""
         self.forgotten_until: Index | None = 0 if first_life else None
         """This copy may have answered commands up to here and not know it; None while it is not known how far."""
         self._path = path
@@ -67,6 +67,7 @@ class KeptLedger(Ledger):
         self.urgent = False
         """The disk lacks something that it must have before anybody hears of it."""
         self._load()
+        self._marked = self.agreed_at_start
 
     def put(self, first: Index, digests: bytes) -> None:
         """Write digests from `first` on."""
@@ -113,6 +114,12 @@ class KeptLedger(Ledger):
                 self._outdated.unlink(missing_ok=True)
             self._anew = self._failing = self._synced = self.urgent = False
             self._changed = None
+
+    def mark(self, agreed: Index) -> None:
+        """As `keep`, but write `agreed` for its own sake: digests of another kind are only kept up to there."""
+        if agreed != self._marked:
+            self._marked, self._changed = agreed, self._changed or self.last + 1
+            self.keep(agreed)
 
     def secure(self, agreed: Index) -> None:
         """As `keep`, but write `agreed` for its own sake, and wait for the disk."""

@@ -31,10 +31,11 @@ from outlive.replica.answers import (
     is_made_good,
     is_undone,
     may_be_transient,
+    surely_failed,
 )
 from outlive.replica.histories import Histories
 from outlive.replica.kept_ledger import KeptLedger
-from outlive.replica.letters import Letter, letter
+from outlive.replica.letters import Letter, letter, request_line
 from outlive.replica.notes import FOR_EVER, LogAhead, Unrepeatable
 from outlive.replica.peers import PeerChannel
 from outlive.replica.rulings import Rulings
@@ -121,7 +122,10 @@ class Majority:
         """Told up to where snapshots may hold what is not the same everywhere, unless a drill has proven them."""
         self.last_sent: Callable[[], Index] = lambda: self.agreement.executed
         """Returns the last command that the service may have seen."""
+        self.may_be_lost = ""
+        """The last request that failed in a replay, and of which a power cut has erased what it was answered."""
         self._me = me
+        self._began_ms = now_ms()
         self.digest_of = AnswerDigest(options.noise, options.places)
         self.ahead = LogAhead(ordering)
         directory.mkdir(exist_ok=True)
@@ -177,14 +181,22 @@ class Majority:
         for retrial in self.rulings.retrials.values():
             retrial.take(index, command, answer)
         self.serves |= answer not in (SAID_503, NOT_EXECUTED)
-        if answer == SAID_503 and self._may_be_loading(index):
+        in_doubt = surely_failed(answer) and self._may_have_succeeded(index, command)
+        if outcome.status >= 500 and self._may_be_loading(index, answer, in_doubt=in_doubt):
             self.agreement.disregard(index)
-            self.on_rebuild(Trouble(index, "503 soon after the start", transient=True))
-        else:
-            self.agreement.record(index, answer, more=more)
+            self.on_rebuild(Trouble(index, f"{outcome.status} soon after the start", transient=True))
+            return
+        if in_doubt:
+            self.may_be_lost = f"command {index} ({request_line(command.head)}) has status {outcome.status} now"
+            log.warning("a request that fails now may have succeeded before a power cut", what=self.may_be_lost)
+        self.agreement.record(index, answer, more=more)
 
-    def _may_be_loading(self, index: Index) -> bool:
-        """Say whether a 503 may tell of the service, which has just been started, rather than of the command.
+    def _may_have_succeeded(self, index: Index, command: Command) -> bool:
+        """Say whether an earlier life may have answered a command, and no ledger tells how."""
+        return command.time_ms < self._began_ms and self.agreement.may_have_forgotten(index)
+
+    def _may_be_loading(self, index: Index, answer: bytes, *, in_doubt: bool) -> bool:
+        """Say whether a 5xx may tell of the service, which has just been started, rather than of the command.
 
         Copies that all load would agree on it. Clients would be told of failures that no copy can give again. After a
         power cut at all replicas, even writes would be refused that clients know of.
@@ -192,6 +204,8 @@ class Majority:
         if self.believes_503 or self.agreement.said_503(index):
             return False
         is_young = self._loop.time() - self._stood_at < limits.WARM_UP_SECONDS
+        if answer != SAID_503:
+            return is_young and in_doubt
         return (is_young and not self.serves) or self.agreement.may_have_forgotten(index)
 
     def heed(self, index: Index) -> Verdict:
