@@ -19,10 +19,16 @@ from tests.files.pair import Make, Pair
 from outlive import limits
 from outlive.files import capture
 from outlive.files.changes import Write, pieces
-from outlive.files.sqlite import FRAME, HEADER
+from outlive.files.sqlite import FRAME, HEADER, WalFollower
 
 SEEDS = 16
 STEPS = 80
+
+
+@pytest.fixture
+def in_this_process(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A process loses its locks on a file when it closes that, as a look does. Each checkpoint would be compared."""
+    monkeypatch.setattr(WalFollower, "is_in_use", lambda follower: os.path.exists(follower._place + b"-shm"))
 
 
 class Users:
@@ -102,6 +108,7 @@ def dump(root: Path, home: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.usefixtures("in_this_process")
 def test_the_image_holds_what_was_committed(seed: int, make: Make, tmp_path: Path) -> None:
     pair, draw = make(), random.Random(seed)
     users = Users(pair.root / "notes.db", draw)
@@ -116,6 +123,7 @@ def test_the_image_holds_what_was_committed(seed: int, make: Make, tmp_path: Pat
 
 
 @pytest.mark.parametrize("seen", [True, False])
+@pytest.mark.usefixtures("in_this_process")
 def test_frames_committed_without_salts_reach_the_database(seen: bool, make: Make, tmp_path: Path) -> None:
     """Some releases of SQLite write those after a large savepoint was rolled back. Checkpoints take them as others."""
     pair, draw = make(), random.Random(1)
@@ -188,17 +196,35 @@ def told(pair: Pair) -> int:
     return sum(len(change.data) for change in pair.look() if isinstance(change, Write))
 
 
-def test_a_row_costs_the_same_in_a_large_database(make: Make) -> None:
+STATEMENTS = """
+import sqlite3, sys
+database = sqlite3.connect(sys.argv[1], isolation_level=None)
+for line in sys.stdin:
+    database.executescript(line)
+    print(flush=True)
+"""
+
+
+@pytest.mark.parametrize("locking", ["NORMAL", "EXCLUSIVE"])
+def test_a_row_costs_the_same_in_a_large_database(make: Make, locking: str) -> None:
+    def cost(statements: str) -> int:
+        assert service.stdin is not None
+        assert service.stdout is not None
+        service.stdin.write(f"{statements}\n".encode())
+        assert service.stdout.readline()
+        return told(pair)
+
     pair = make()
-    with contextlib.closing(sqlite3.connect(pair.root / "notes.db", isolation_level=None)) as database:
-        database.execute("PRAGMA journal_mode=WAL")
-        database.execute("CREATE TABLE notes (text)")
-        database.execute("INSERT INTO notes VALUES (randomblob(20000000))")
-        pair.look()
-        database.execute("INSERT INTO notes VALUES ('small')")
-        assert told(pair) < 20_000
-        database.execute("PRAGMA wal_checkpoint(RESTART)")
-        assert told(pair) < 20_000
+    command = [sys.executable, "-c", STATEMENTS, str(pair.root / "notes.db")]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as service:
+        cost(
+            f"PRAGMA locking_mode={locking}; PRAGMA journal_mode=WAL; PRAGMA wal_autocheckpoint=0;"
+            " CREATE TABLE notes (text); INSERT INTO notes VALUES (randomblob(20000000))"
+        )
+        assert cost("INSERT INTO notes VALUES ('small')") < 20_000
+        assert cost("PRAGMA wal_checkpoint(RESTART)") < 20_000
+        if locking == "NORMAL":  # without a wal-index nothing tells what was committed, and the pages are sent
+            assert cost("INSERT INTO notes VALUES ('the log begins anew')") < 20_000
 
 
 def test_a_frame_whose_page_is_still_to_come_is_not_committed(make: Make, tmp_path: Path) -> None:
@@ -227,6 +253,7 @@ def test_a_frame_whose_page_is_still_to_come_is_not_committed(make: Make, tmp_pa
 
 
 @pytest.mark.parametrize("memory", [1_000_000, limits.UNSHIPPED_BYTES_MAX])
+@pytest.mark.usefixtures("in_this_process")
 def test_a_large_transaction_fits_memory_and_the_entries_of_the_log(
     memory: int, make: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -298,6 +325,18 @@ def test_an_older_log_that_is_written_as_a_plain_file_replaces_the_newer(make: M
         (pair.root / name).write_bytes(version)
         pair.look()
         assert (pair.image.files / "notes.db-wal").read_bytes() == version
+
+
+def test_a_stored_database_with_its_log_is_a_plain_file_while_no_sqlite_has_it(make: Make, tmp_path: Path) -> None:
+    pair = make()
+    with contextlib.closing(with_notes(tmp_path / "notes.db")):
+        for name in ("notes.db", "notes.db-wal"):
+            shutil.copy(tmp_path / name, pair.root)
+    pair.look()
+    with (pair.root / "notes.db").open("wb", buffering=0) as file:
+        file.write(b"a new upload")
+        pair.look()
+        assert (pair.image.files / "notes.db").read_bytes() == b"a new upload"
 
 
 VISITS = """

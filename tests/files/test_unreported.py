@@ -7,6 +7,7 @@ import os
 from pathlib import Path
 
 import lmdb
+import pytest
 from tests.files.pair import Make, Pair
 from tests.files.test_image import tree
 
@@ -66,13 +67,16 @@ def test_a_writable_mapping_may_replace_a_read_only_one(make: Make) -> None:
             assert_found(pair)
 
 
-def test_a_file_may_be_mapped_first_and_moved_in_later(make: Make, tmp_path: Path) -> None:
+@pytest.mark.parametrize("closed", [False, True])
+def test_a_file_may_be_mapped_first_and_moved_in_later(make: Make, tmp_path: Path, closed: bool) -> None:
     pair = make()
     old_note(tmp_path)
     with (tmp_path / "note").open("r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
         memory[:] = b"two"
         assert pair.capture.idle
         (tmp_path / "note").rename(pair.root / "note")
+        if closed:  # by another descriptor, so that it looks like a new file that is done with
+            (pair.root / "note").open("r+b").close()
         assert_found(pair)
         memory[:] = b"six"
         assert_found(pair)

@@ -73,6 +73,21 @@ def test_all_are_found_and_killed(some: Processes) -> None:
         assert started.wait() < 0
 
 
+@pytest.mark.slow  # it needs the right to make control groups
+def test_one_in_a_control_group_below_is_found_too(tmp_path: Path) -> None:
+    some = processes_of(tmp_path)
+    assert isinstance(some, ControlGroup)
+    below = some._group / "worker"
+    below.mkdir()
+    with start(some, TITLED, 1) as started:
+        try:
+            (below / "cgroup.procs").write_text(str(started.pid))
+            assert some.pids() == [started.pid]
+        finally:
+            some.kill()
+    below.rmdir()
+
+
 def test_one_without_an_environment_is_found_too(some: Processes) -> None:
     started = start(some, TITLED, 1)
     assert some.pids() == [started.pid]

@@ -185,7 +185,7 @@ class Capture:
 
     def _add_unreported(self, changed: dict[Path, bool]) -> set[Path]:
         """Add what may have changed without an event. Return the suspects that nothing else has named."""
-        if any(renamed and path not in self._watch.closed for path, renamed in changed.items()):
+        if self._watch.moved or any(named and path not in self._watch.closed for path, named in changed.items()):
             self.unreported.reset()  # a file may have been mapped elsewhere, and then moved in
         was_mapped, self._mapped = self._mapped, self.unreported.mapped()
         unreported = was_mapped | self._mapped | (self._modified() - changed.keys())
@@ -341,8 +341,9 @@ class Capture:
                 continue
             # Whoever has closed the database may not have been SQLite, and may have written past the log.
             in_doubt = any(changed.get(path) for path in pair) or log.removesuffix(LOG) in closed
-            # Each of its connections closes the log, so that counts only where none is left.
-            in_doubt = in_doubt or (log in closed and not follower.is_in_use())
+            # Each of SQLite's connections closes the log, and may write the database: that counts only if none is left.
+            touched = log in closed or log.removesuffix(LOG) in changed
+            in_doubt = in_doubt or (touched and not follower.is_in_use())
             news = None if in_doubt else follower.look()
             if news is None:
                 self._logs.pop(log).close()

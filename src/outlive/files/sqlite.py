@@ -34,7 +34,8 @@ HEADER = struct.Struct(">8I")
 FRAME = struct.Struct(">6I")
 _INDEX = struct.Struct("=16xI12x8s8x")
 """The wal-index begins with this twice: how many frames are committed, in the machine's byte order, and their salts."""
-_IN_USE_BYTE = 128
+_SHARED_BYTE = 0x40000002
+"""Of the database: the first of those that a reader locks ("File Format", section 1.4)."""
 _LOCK = struct.Struct("hhqqi4x")
 """`struct flock`, see fcntl(2)."""
 _MAGIC = (0x377F0682, 0x377F0683)
@@ -106,12 +107,11 @@ class WalFollower:
         return None if self._is_long(header, HEADER.size) else [*self._fold(), *self._begin(header)]
 
     def is_in_use(self) -> bool:
-        """Say whether SQLite has the database open: each of its processes locks one byte of the wal-index."""
+        """Say whether SQLite has the database open: with a log, each of its processes keeps a lock on it."""
+        wanted = _LOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, _SHARED_BYTE, 1, 0)
         try:
-            with open(self._place + b"-shm", "rb", buffering=0) as index:
-                found = fcntl.fcntl(
-                    index, fcntl.F_OFD_GETLK, _LOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, _IN_USE_BYTE, 1, 0)
-                )
+            with open(self._place, "rb", buffering=0) as database:
+                found = fcntl.fcntl(database, fcntl.F_OFD_GETLK, wanted)
         except FileNotFoundError:
             return False
         return bool(_LOCK.unpack(found)[0] != fcntl.F_UNLCK)

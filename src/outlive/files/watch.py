@@ -41,6 +41,8 @@ class Watch:
         """Directories for which there was no watch left: anything may have changed there."""
         self.closed: set[Path] = set()
         """Of the files that `read` returned last, those that a writer has closed."""
+        self.moved = False
+        """One of those came by a rename."""
         self._told = False
         """The operator knows of these."""
         self._top: int | None = os.open(root, os.O_PATH)
@@ -116,7 +118,7 @@ class Watch:
             self._close_top()
             if os.path.exists(self._name):
                 self._root, self._top = os.path.realpath(self._name), os.open(self._name, os.O_PATH)
-        self.closed = set()
+        self.closed, self.moved = set(), False
         for number, mask, _, name in self._notify.read(timeout=0):
             lost |= bool(mask & flags.Q_OVERFLOW)
             if mask & flags.IGNORED:  # the directory is gone
@@ -125,6 +127,7 @@ class Watch:
                 continue
             path = os.path.join(self._directories[number], os.fsencode(name))
             changed[path] = changed.get(path, False) or bool(mask & _NAMED)
+            self.moved |= bool(mask & flags.MOVED_TO)
             if mask & flags.CLOSE_WRITE:
                 self.closed.add(path)
             if mask & flags.ISDIR and mask & _ARRIVED:

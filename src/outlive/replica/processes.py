@@ -19,6 +19,7 @@ import asyncio
 import contextlib
 import ctypes
 import functools
+import itertools
 import mmap
 import os
 import resource
@@ -106,15 +107,23 @@ class ControlGroup:
         self._members = os.open(group / "cgroup.procs", os.O_RDWR)
         self._freeze = os.open(group / "cgroup.freeze", os.O_WRONLY)
         self._events = os.open(group / "cgroup.events", os.O_RDONLY)
-        weakref.finalize(self, _leave_nothing, group, self._kill, self._members, self._freeze, self._events)
+        self._counts = os.open(group / "cgroup.stat", os.O_RDONLY)
+        self._group = group
+        descriptors = self._kill, self._members, self._freeze, self._events, self._counts
+        weakref.finalize(self, _leave_nothing, group, *descriptors)
 
     def enter(self) -> None:
         """Join the group, as all children will."""
         os.write(self._members, b"0")
 
     def pids(self) -> list[int]:
-        """Return the members."""
-        return [int(pid) for pid in os.pread(self._members, _LIST_BYTES, 0).split()]
+        """Return the members, also those of groups that the service has made below its own."""
+        members = os.pread(self._members, _LIST_BYTES, 0)
+        if b"nr_descendants 0\n" not in os.pread(self._counts, _EVENTS_BYTES, 0):
+            for below, _, _ in itertools.islice(os.walk(self._group), 1, None):
+                with contextlib.suppress(OSError):  # it has just been removed, or holds only threads
+                    members += Path(below, "cgroup.procs").read_bytes()
+        return [int(pid) for pid in members.split()]
 
     started = pids
 
