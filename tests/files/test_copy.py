@@ -23,7 +23,8 @@ from tests.files.trio import ONE, THREE, TWO, Command, Life, Trio, notebook
 from tests.ordering.cluster import until
 
 from outlive import limits
-from outlive.errors import StorageBroken
+from outlive.errors import LogsDiffer, StorageBroken
+from outlive.files.copy import OUTVOTED
 from outlive.files.entries import NOTHING
 from outlive.files.keyed_gate import IN_MEMORY, WRITES_JUDGED
 from outlive.ordering.embedded import EmbeddedOrdering
@@ -178,6 +179,28 @@ async def test_a_copy_whose_image_lacks_a_change_ends(trio: Trio) -> None:
     await until(trio.lives[broken].running.done)
     with pytest.raises(StorageBroken, match="the image can't be changed"):
         await trio.stop(broken)
+
+
+async def test_a_replica_that_a_disk_set_back_has_left_with_another_log_ends_and_stays_away(trio: Trio) -> None:
+    await trio.start()
+    await trio.ask("POST", "before")
+    first = trio.executing()
+    absent, set_back = (me for me in trio.lives if me != first)
+    backup = trio.back_up(set_back)
+    await trio.stop(absent)
+    for number in range(5):
+        await trio.ask("POST", f"lost {number}")
+    await trio.stop()
+    trio.put_back(backup)
+    await trio.start(absent, set_back)
+    for number in range(30):  # so many that the first one can't tell by their count that commits are missing
+        await trio.ask("POST", f"kept {number}")
+    await trio.start(first)
+    await until(trio.lives[first].running.done)
+    with pytest.raises(LogsDiffer, match="most replicas have another log than this one"):
+        await trio.stop(first)
+    assert (trio.home / f"files{first}" / OUTVOTED).exists()
+    await trio.ask("POST", "the others go on")
 
 
 async def test_a_large_update_is_whole_though_its_pieces_get_lost_or_come_twice(

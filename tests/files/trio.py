@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import os
+import shutil
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -78,6 +79,19 @@ class Trio:
                     await life.running
             finally:
                 await self._cluster.stop(me)
+
+    def back_up(self, me: ReplicaId) -> Path:
+        """Copy the disk of a replica, and return where to."""
+        backup = self.home / "backup"
+        for directory in (self._cluster.directory_of(me), self.home / f"files{me}"):
+            shutil.copytree(directory, backup / directory.name)
+        return backup
+
+    def put_back(self, backup: Path) -> None:
+        """Set a disk back."""
+        for directory in backup.iterdir():
+            shutil.rmtree(self.home / directory.name)
+            directory.rename(self.home / directory.name)
 
     def executing(self) -> ReplicaId:
         """Return who executes the service."""

@@ -440,7 +440,7 @@ def test_the_last_answer_before_a_crash_shows_another_log_too_and_its_replica_st
     crowd.away = set()
     with pytest.raises(StorageBroken, match="most replicas have another log than this one, up to command 1"):
         crowd.pass_time(1)
-    with pytest.raises(StorageBroken, match=r"another log .* \(delete .*refused to start it all the same"):
+    with pytest.raises(StorageBroken, match=r"another log .* \(delete .*outvoted to start it all the same"):
         one.restart()
 
 
@@ -449,7 +449,7 @@ def test_two_replicas_with_different_logs_do_not_go_on_without_the_third(crowd: 
     crowd.away = {THREE}
     with pytest.raises(StorageBroken, match="another log"):
         crowd.pass_time(2 * limits.SNAPSHOT_HEARD_SECONDS)
-    assert not [*crowd.directory.glob("*.refused")], "either may have the same as the third"
+    assert not [*crowd.directory.glob("*.outvoted")], "either may have the same as the third"
 
 
 def test_messages_that_make_no_sense_are_refused(crowd: Crowd) -> None:

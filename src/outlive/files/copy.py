@@ -22,6 +22,9 @@ from outlive.files.keyed_gate import KeyedGate
 from outlive.files.mirror import Mirror
 from outlive.files.sums import Comparison
 from outlive.ordering import Ordering
+from outlive.replica.histories import Histories
+from outlive.replica.notes import Electorate
+from outlive.replica.outvoted import outvoted, refuse_if_outvoted
 from outlive.replica.processes import Processes
 from outlive.replica.service import Service
 from outlive.replica.transfer import Transfer
@@ -31,6 +34,7 @@ from outlive.transport import Channel, Transport
 from outlive.types import ReplicaId
 
 NOWHERE = ("", Passage(("", 0)))
+OUTVOTED = "outvoted"
 CHANCE = random.SystemRandom()
 
 
@@ -65,6 +69,7 @@ class FilesCopy:
         self.on_turn: Callable[[], None] = lambda: None
         """Told when somebody else may have come to execute the service."""
         self._ordering = ordering
+        refuse_if_outvoted(options.data / OUTVOTED)
         self.mirror = mirror = Mirror(ordering, options.data / "files", ordering.membership.origin)
         mirror.on_lead = self._follow_lead
         me = Me(options.me, rng.randbytes(16))
@@ -84,15 +89,31 @@ class FilesCopy:
         self._catch_up = CatchUp(options.cluster, ordering, mirror, store, self.transfer)
         self._comparison = Comparison(options.me, ordering, mirror, lambda: self.executor.gate is not None)
         self.executor.confirm_image = self._comparison.confirm
+        self.histories = self._compare_logs(mesh, options)
+        self._history_channel = MeshChannel(mesh, Channel.HISTORY)
         self._options = options
         self._passage = NOWHERE
         """To the gate of whoever executes the service, and that gate's address."""
+
+    def _compare_logs(self, mesh: Transport, options: FilesOptions) -> Histories:
+        """Logs differ if disks were set back. Each side would pass over the other's updates, and both would answer."""
+        mirror, what = self.mirror, "most replicas have another log than this one, up to slot {}"
+        histories = Histories(
+            options.me,
+            lambda: Electorate(self._ordering.membership.voters),
+            lambda: range(1, mirror.point + 1),
+            lambda slot: outvoted(options.data / OUTVOTED, what.format(slot)),
+        )
+        mirror.on_slot = lambda: histories.record(mirror.point, mirror.history)
+        mirror.on_slot()
+        mesh.subscribe(Channel.HISTORY, histories.on_message)
+        return histories
 
     async def run(self) -> None:
         """Execute the service when it is this replica's turn, and keep the image; ends by being cancelled."""
         parts = (self.mirror, self.executor, self.transfer, self._catch_up, self._comparison)
         tasks = [asyncio.create_task(part.run()) for part in parts]
-        tasks.append(asyncio.create_task(self._first.check()))
+        tasks += map(asyncio.create_task, (self._first.check(), self.histories.run(self._history_channel)))
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
             for task in done:

@@ -17,6 +17,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import TypeVar
+from zlib import crc32
 
 import msgspec
 
@@ -47,6 +48,8 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
     """Applied up to here. Counted from each start, a log would never be cut where sidecars restart often."""
     next_cut: tuple[Base, int] = (NO_BASE, 0)
     """Where the log will be cut next, and `log_bytes` there."""
+    history: bytes = b""
+    """A checksum over the whole log up to here; empty if an earlier build has stored the place without it."""
 
 
 class Mirror:
@@ -57,12 +60,14 @@ class Mirror:
         """Told when more of the log was applied."""
         self.on_lead: Callable[[], None] = lambda: None
         """Told when another replica has come to execute the service."""
+        self.on_slot: Callable[[], None] = lambda: None
+        """Told of each slot that was applied."""
         self.on_compare: Callable[[Index, Comparing, Reign], Awaitable[None]] = lambda *_: asyncio.sleep(0)
         """Told of entries by which images are compared, while this one stands still."""
         self._ordering = ordering
         self._directory = directory
         self._parts = directory / "parts"
-        self._origin = Position(NO_BASE, founders)
+        self._origin = Position(NO_BASE, founders, history=bytes(4))
         self._delivered = asyncio.Event()
         """Set when the log may hold more than was applied."""
         self.changing = asyncio.Lock()
@@ -85,6 +90,7 @@ class Mirror:
         self.image = Image(self._directory, self.stored.base.index)
         self.reign, self._membership = self.stored.reign, self.stored.membership
         self.log_bytes, self.next_cut = self.stored.log_bytes, self.stored.next_cut
+        self.history = self.stored.history
         self.point: Slot = self.stored.base.slot
         """The image holds what was ordered up to here."""
         self.index: Index = self.stored.base.index
@@ -105,9 +111,8 @@ class Mirror:
         """Store the present place, once the disk has all up to it."""
         if self.reign.parts or self.point == self.stored.base.slot:
             return  # parts that came before the place would be missing after a start
-        place = Position(
-            self._ordering.base_at(self.point), self._membership, self.reign, self.log_bytes, self.next_cut
-        )
+        base = self._ordering.base_at(self.point)
+        place = Position(base, self._membership, self.reign, self.log_bytes, self.next_cut, self.history)
         try:
             await asyncio.to_thread(self._store, place)
         except ImageBroken:
@@ -158,6 +163,8 @@ class Mirror:
         # Together, and no sooner: others store the place, or compare with the image, while a thread changes it.
         self.reign, self.point = reign, delivered.point
         self.index = delivered.first_index + delivered.batch.size - 1
+        self.history = self.history and crc32(delivered.batch.payload, int.from_bytes(self.history)).to_bytes(4)
+        self.on_slot()
         self.on_progress()
         if somebody_came:
             self.on_lead()

@@ -135,7 +135,7 @@ class ByFiles:
             "applied": mirror.index,
             "confirmed": mirror.index,
             "digest": None,
-            "parted": 0,
+            "parted": len(self._copy.histories.parted),
             "log_kept": False,
             "lag": max(0, self._ordering.status().last_index - mirror.index),
             "state_mode": "files",

@@ -53,6 +53,7 @@ from outlive.replica.answers import (
 )
 from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.notes import FOR_EVER, Electorate
+from outlive.replica.outvoted import outvoted
 from outlive.replica.peers import CODEC, Answers, AskAnswers, Peer, PeerChannel, decoded
 from outlive.types import Index, ReplicaId
 
@@ -320,7 +321,7 @@ class Agreement:
         if len(company) < electorate.majority:
             what = f"most replicas have another log than this one, up to command {self._ledger.last}"
             if len(others & {*electorate.voters}) >= electorate.majority:  # else one who is away may have ours
-                self._ledger.refuse_starts(what)
+                raise outvoted(self._ledger.outvoted, what)
             raise LogsDiffer(what)
 
     def _may_ask(self) -> bool:

@@ -8,12 +8,15 @@ answers of their copy (`apply.extend_digest`), which snapshots carry along. One 
     a majority has that digest                      this replica ends, and keeps its data for the operator
 
 Nothing is compared where copies are known to differ: `rulings` deal with that.
+
+By files, the digest chains the slots of the log itself (`files/mirror.py`), and an index here is a slot.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from typing import NamedTuple
 
 import msgspec
@@ -21,16 +24,12 @@ import structlog
 
 from outlive import limits
 from outlive.errors import Misbehaviour, StorageBroken
-from outlive.replica.agreement import Agreement
-from outlive.replica.notes import LogAhead
+from outlive.replica.notes import Electorate
 from outlive.replica.peers import PeerChannel
-from outlive.replica.rulings import Rulings
 from outlive.types import Index, ReplicaId
 from outlive.wire import MessageCodec
 
 log = structlog.get_logger(room="replica")
-
-HINT = "compare the copies by hand before you replace this replica: it may hold what the others have lost"
 
 
 class Link(NamedTuple):
@@ -52,15 +51,25 @@ CODEC = MessageCodec(History)
 
 
 class Histories:
-    """Compares the history of the copy of replica `me` with those of its peers."""
+    """Compares the history of the copy of replica `me` with those of its peers.
 
-    def __init__(self, me: ReplicaId, ahead: LogAhead, agreement: Agreement, rulings: Rulings) -> None:
+    `settled` returns the indexes at which all copies have to be the same. `give_up` returns the error to end with, when
+    most have another history up to an index.
+    """
+
+    def __init__(
+        self,
+        me: ReplicaId,
+        electorate: Callable[[], Electorate],
+        settled: Callable[[], range],
+        give_up: Callable[[Index], StorageBroken],
+    ) -> None:
         self.parted: set[ReplicaId] = set()
         """Peers whose history was another one when it was last compared."""
         self._me = me
-        self._ahead = ahead
-        self._agreement = agreement
-        self._rulings = rulings
+        self._electorate = electorate
+        self._settled = settled
+        self._give_up = give_up
         self._told: dict[ReplicaId, History] = {}
         self._equal_until: dict[ReplicaId, Index] = {}
         self._digests: deque[bytes] = deque(maxlen=limits.HISTORY_KEPT)
@@ -75,6 +84,8 @@ class Histories:
 
     def record(self, index: Index, digest: bytes) -> None:
         """Take the digest at the next index; an empty one if some answer before it is not known."""
+        if index != self._last + 1:  # it goes on from a snapshot
+            self._digests.clear()
         self._digests.append(digest)
         self._last = index
 
@@ -89,7 +100,7 @@ class Histories:
         """Compare and tell for ever; ends by being cancelled, or as `_compare` does."""
         while True:
             await asyncio.sleep(limits.ANSWERS_BEAT_SECONDS)
-            if latest := self._link(self._agreement.confirmed):
+            if latest := self._latest():
                 channel.send(channel.peers(), CODEC.encode(History(latest, self._shared(latest))))
             self._compare()
 
@@ -98,13 +109,13 @@ class Histories:
 
         One peer's word for that is not enough: it may rest on what others told before they were started anew.
         """
-        electorate = self._ahead.electorate
+        electorate = self._electorate()
         self.parted &= {*electorate.voters}
         for peer in electorate.voters:
             if peer in self._told:
                 self._compare_with(peer, self._told[peer])
         if len(self.parted) >= electorate.majority and (others := self._contradicted()):
-            raise StorageBroken(f"most copies gave other answers than this one, up to command {min(others)}", HINT)
+            raise self._give_up(min(others))
 
     def is_in_doubt(self) -> bool:
         """Say whether a peer has seen another history at a majority, and this replica has not seen its own at one.
@@ -112,7 +123,7 @@ class Histories:
         Raises as `_compare` does.
         """
         self._compare()
-        latest = self._link(self._agreement.confirmed)
+        latest = self._latest()
         shared = self._shared(latest) if latest else None
         return any(shared is None or shared.at < index for index in self._contradicted())
 
@@ -125,7 +136,7 @@ class Histories:
             self._equal_until[peer] = told.latest.at
             self.parted.discard(peer)
         elif peer not in self.parted and any(map(self._differs, filter(None, (told.latest, told.shared)))):
-            log.error("a copy gave other answers than this one", peer=peer, until=told.latest.at)
+            log.error("a copy has another history than this one", peer=peer, until=told.latest.at)
             self._equal_until.pop(peer, None)
             self.parted.add(peer)
 
@@ -134,13 +145,15 @@ class Histories:
 
     def _shared(self, latest: Link) -> Link | None:
         """Return the last link that a majority has."""
-        electorate, equal_until = self._ahead.electorate, self._equal_until | {self._me: latest.at}
+        electorate, equal_until = self._electorate(), self._equal_until | {self._me: latest.at}
         ends = sorted((equal_until[voter] for voter in electorate.voters if voter in equal_until), reverse=True)
         return self._link(ends[electorate.majority - 1]) if len(ends) >= electorate.majority else None
+
+    def _latest(self) -> Link | None:
+        return self._link(self._settled().stop - 1)
 
     def _link(self, index: Index) -> Link | None:
         """Return this copy's link at `index`; None if that is not known, or need not be the same everywhere."""
         back = self._last - index
-        settled = self._agreement.excused_until < index <= self._agreement.confirmed and self._rulings.halting is None
-        digest = self._digests[-1 - back] if settled and 0 <= back < len(self._digests) else b""
+        digest = self._digests[-1 - back] if index in self._settled() and 0 <= back < len(self._digests) else b""
         return Link(index, digest) if digest else None

@@ -23,8 +23,9 @@ from zlib import crc32
 import structlog
 
 from outlive.durable import fsync_path, replace_file
-from outlive.errors import LogsDiffer, StorageBroken
+from outlive.errors import StorageBroken
 from outlive.replica.answers import DIGEST_BYTES, Ledger, any_server_error, without_fields
+from outlive.replica.outvoted import refuse_if_outvoted
 from outlive.storage.identity import boot_id
 from outlive.types import Index
 
@@ -53,8 +54,8 @@ class KeptLedger(Ledger):
         self._path = path
         self._outdated = path.with_suffix(".outdated")
         """The file has this name while it can't be written: what it tells holds, but there was more."""
-        self._refusal = path.with_name(path.name + ".refused")
-        """Says why this replica must not start."""
+        self.outvoted = path.with_suffix(".outvoted")
+        """The marker that says that these are answers to another log than most replicas have."""
         self.kind = kind
         self._boot = boot_id().encode()
         self._changed: Index | None = None
@@ -144,13 +145,6 @@ class KeptLedger(Ledger):
         except OSError as error:
             log.warning("answers may be forgotten in a power cut", file=str(self._path), why=error.strerror)
 
-    def refuse_starts(self, why: str) -> None:
-        """Keep this replica from starting again. It would take a peer's snapshot in place of what only it holds."""
-        try:
-            replace_file(self._refusal, why.encode())
-        except OSError as error:
-            log.error("a start can't be prevented", file=str(self._refusal), why=error.strerror)
-
     # --- the file ----------------------------------------------------------------------------------------------------
 
     def _head(self, boot: bytes) -> bytes:
@@ -163,8 +157,7 @@ class KeptLedger(Ledger):
 
     def _load(self) -> None:
         """Take what the file tells, up to where it ends or was not written wholly. Raises StorageBroken."""
-        if self._refusal.exists():
-            raise LogsDiffer(f"{self._refusal.read_text()} (delete {self._refusal} to start it all the same)")
+        refuse_if_outvoted(self.outvoted)
         is_current = self._path.exists()
         try:
             data = (self._path if is_current else self._outdated).read_bytes()

@@ -19,6 +19,7 @@ import structlog
 
 from outlive import limits
 from outlive.durable import replace_file
+from outlive.errors import StorageBroken
 from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement, WrongAnswer
 from outlive.replica.answers import (
@@ -132,7 +133,7 @@ class Majority:
         ledger = KeptLedger(directory / "ledger", self.digest_of.kind, first_life=options.first_life)
         self.agreement = Agreement(me, channel, self.ahead, now_ms, ledger, wait=options.wait)
         self.rulings = Rulings(me, ordering, self.ahead, self.agreement, directory / "reports", new_id)
-        self.histories = Histories(me, self.ahead, self.agreement, self.rulings)
+        self.histories = Histories(me, lambda: self.ahead.electorate, self._settled, _parted)
         self._open: deque[Answered] = deque()
         """This copy's answers that are not agreed yet."""
         self._wrong = directory / "wrong"
@@ -225,6 +226,12 @@ class Majority:
         self.agreement.close()
         self.rulings.close()
 
+    def _settled(self) -> range:
+        """Return the commands after which all copies have to be the same."""
+        return (
+            range(0) if self.rulings.halting else range(self.agreement.excused_until + 1, self.agreement.confirmed + 1)
+        )
+
     def _on_minority(self, difference: WrongAnswer) -> None:
         index, ours, agreed = difference
         if agreed in (UNKNOWN, NOT_EXECUTED):
@@ -308,3 +315,8 @@ class Majority:
             # What this copy says from now on rests on it. What it said before is known, and compared by itself.
             self.agreement.disregard(self.agreement.executed)
             self.on_rebuild(Trouble(index, why))
+
+
+def _parted(index: Index) -> StorageBroken:
+    hint = "compare the copies by hand before you replace this replica: it may hold what the others have lost"
+    return StorageBroken(f"most copies gave other answers than this one, up to command {index}", hint)
