@@ -219,7 +219,7 @@ class World:
             and not any(client.waits for client in self._clients)
             and self._begun >= self._swarm.commands
             and len(sidecars) == len(self._members())
-            and all(each.point == end and each.ready for each in sidecars)
+            and all(each.point == each.ordering.status().point == end and each.ready for each in sidecars)
             and all(machine.disk.idle() for machine in self._members())
         )
 
