@@ -68,6 +68,8 @@ class FilesCopy:
     ) -> None:
         self.on_turn: Callable[[], None] = lambda: None
         """Told when somebody else may have come to execute the service."""
+        self.is_isolated: Callable[[], bool] = lambda: False
+        """Says whether no majority has answered for long."""
         self._ordering = ordering
         refuse_if_outvoted(options.data / OUTVOTED)
         self.mirror = mirror = Mirror(ordering, options.data / "files", ordering.membership.origin)
@@ -164,6 +166,8 @@ class FilesCopy:
 
     async def _bring_anywhere(self, client: asyncio.Transport) -> Client | None:
         reign = self.mirror.reign
+        if self.is_isolated():
+            return None
         if reign.replica == self._options.me or not reign.gate:
             return await self._bring_here(client)
         if self._passage[0] != reign.gate:

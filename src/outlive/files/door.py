@@ -90,6 +90,11 @@ class Door(asyncio.Protocol):
         """Cut the connection."""
         self._transport.abort()
 
+    def give_up(self) -> None:
+        """Cut the connection if it leads to the service: no answer can come."""
+        if self._client is not None:
+            self.abort()
+
     def retire(self) -> None:
         """Cut the connection: nobody can tell whether the client still waits for something."""
         self.abort()

@@ -77,6 +77,11 @@ class FilesFront:
                     await asyncio.sleep(limits.SWEEP_SECONDS)
         self.close()
 
+    def give_up(self) -> None:
+        """Have no client wait for an answer that is under way."""
+        for door in tuple(self._doors):
+            door.give_up()
+
     def close(self) -> None:
         """Take no more clients, and cut those who are there."""
         for address in tuple(self._listeners):

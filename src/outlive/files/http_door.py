@@ -191,6 +191,11 @@ class HttpDoor(asyncio.Protocol):
         """Cut the connection."""
         self._client.abort()
 
+    def give_up(self) -> None:
+        """Go on as if the service were gone: no answer can come."""
+        if self._service is not None and not self._finished:
+            self.lose_service(orderly=False)
+
     def retire(self) -> None:
         """Take no more requests, and end once all are answered. What may go on for ever is cut."""
         self._exchanges.last = True

@@ -15,6 +15,7 @@ from outlive.config import FilesConfig, SidecarConfig
 from outlive.files.copy import FilesCopy, FilesOptions
 from outlive.files.executor import Places
 from outlive.files.front import FilesFront
+from outlive.files.isolation import Isolation
 from outlive.files.leaving import Leaving
 from outlive.files.reach import Reach
 from outlive.intercept.connection import Respond
@@ -45,6 +46,7 @@ class ByFiles:
         ordering: EmbeddedOrdering,
         mesh: Transport,
         turned: Callable[[], None],
+        has_majority: Callable[[], bool],
     ) -> None:
         self._config = config
         self._files = files
@@ -70,7 +72,9 @@ class ByFiles:
         self._hatch = Hatch(data_dir, copy.errands, lambda words: own_words(words, port, home, root, place))
         # A client takes two descriptors, and two peers may bring as many. A quarter is left for the files.
         clients = min(config.http.connections_max, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 8)
-        self._front, self._gate = FilesFront(copy.client_door, clients), FilesFront(copy.peer_door, 2 * clients)
+        self._front, self._peer_front = FilesFront(copy.client_door, clients), FilesFront(copy.peer_door, 2 * clients)
+        self._isolation = Isolation(has_majority, self._front.give_up)
+        copy.is_isolated = lambda: self._isolation.lasts
 
     @property
     def ready(self) -> bool:
@@ -87,7 +91,7 @@ class ByFiles:
     async def open(self) -> None:
         """Open this replica's own front, and the gate to which the others bring their clients."""
         await self._front.listen(self._config.client)
-        await self._gate.listen(compose.at_host(self._files.gate, self._config.listen))
+        await self._peer_front.listen(compose.at_host(self._files.gate, self._config.listen))
 
     async def share(self, address: str, queue: socket.socket | None) -> str:
         """Let clients come by the front that ready replicas share."""
@@ -99,7 +103,7 @@ class ByFiles:
 
     def duties(self) -> list[Coroutine[Any, Any, None]]:
         """Return what goes on until the end."""
-        return [self._copy.run(), self._hatch.run(), self._reach.run()]
+        return [self._copy.run(), self._hatch.run(), self._reach.run(), self._isolation.run()]
 
     def handle(self, request: Request, respond: Respond) -> None:
         """Refuse: there are no dead letters."""
@@ -108,7 +112,7 @@ class ByFiles:
     def give_up(self) -> None:
         """Cut the clients: the order goes on without this replica."""
         self._front.close()
-        self._gate.close()
+        self._peer_front.close()
 
     async def drain(self) -> None:
         """Let clients get their answers, also those that peers have brought; then have another replica take over."""

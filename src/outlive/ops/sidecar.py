@@ -82,16 +82,18 @@ class Sidecar:
         self.ordering, self.mesh = compose.ordering(config, self.certificates, self._on_broken)
         self._turned = asyncio.Event()
         """Set when readiness may have changed, so that the shared front is joined or left."""
+        self._quorum = quorum = QuorumWatch(self.ordering, self._turned.set)
         descriptors = _all_descriptors()
         self._way: Way
         if config.files is None:
             observe = commit_latency(self._metrics)
             self._way = ByRequests(config, self.ordering, self.mesh, descriptors, self._turned.set, observe)
         else:
-            self._way = ByFiles(config, config.files, self.ordering, self.mesh, self._turned.set)
+            self._way = ByFiles(
+                config, config.files, self.ordering, self.mesh, self._turned.set, lambda: bool(quorum.there)
+            )
         self.admin = Admin(self.status, Members(self.ordering), self._way.handle, self._metrics)
         self._progress = Progress(self._way.work)
-        self._quorum = QuorumWatch(self.ordering, self._turned.set)
         self._shared: str | None = None
         self._queue = shared_queue()
         self._draining = asyncio.Event()

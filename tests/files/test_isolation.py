@@ -1,0 +1,46 @@
+"""Without a majority, clients are told what is known of their requests."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from tests.files.trio import Trio
+from tests.free_ports import free_port
+
+from outlive import limits
+from outlive.addresses import split_address
+from outlive.files.front import FilesFront
+from outlive.files.isolation import Isolation
+
+
+async def test_a_held_write_gets_504_a_new_one_503_and_no_key_stays_in_flight(
+    trio: Trio, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await trio.start()
+    await trio.ask("POST", "before")
+    alone = trio.executing()
+    others, life = trio.lives.keys() - {alone}, trio.lives[alone]
+    front = FilesFront(life.copy.client_door)
+    trio.lives[alone] = life._replace(address=split_address(await front.listen(f"127.0.0.1:{free_port()}")))
+    isolation = Isolation(lambda: len(trio.lives) > 1, front.give_up)
+    life.copy.is_isolated = lambda: isolation.lasts
+    watching = asyncio.create_task(isolation.run())
+    try:
+        with monkeypatch.context() as sooner:
+            sooner.setattr(limits, "MAJORITY_SECONDS_MAX", 0.0)
+            sooner.setattr(limits, "LEADERLESS_SECONDS_MAX", 1.0)
+            await trio.stop(*others)
+            held = await asyncio.gather(trio.ask("POST", "plain"), trio.ask("POST", "keyed", Idempotency_Key="k"))
+            assert [answer["code"] for answer in held] == ["outcome_unknown"] * 2
+            assert (await trio.ask("POST", "late"))["code"] == "not_proposed"
+        await trio.start(*others)
+        repeat = await trio.ask("POST", "keyed", at=alone, Idempotency_Key="k")
+        while isinstance(repeat, dict) and repeat["code"] == "key_in_flight":
+            repeat = await trio.ask("POST", "keyed", at=alone, Idempotency_Key="k")
+        notes = await trio.ask("GET", at=alone)
+        assert notes.count("keyed") <= 1
+        assert "late" not in notes
+    finally:
+        watching.cancel()
+        front.close()
