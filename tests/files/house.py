@@ -72,7 +72,7 @@ async def all_held(gate: Gate) -> list[tuple[Client, bytes]]:
     noted: list[tuple[Client, bytes]] = []
     while not noted or noted[-1][1]:
         await gate.held.wait()
-        noted += gate.note()
+        noted += gate.take_answers()
     return noted
 
 

@@ -19,10 +19,10 @@ async def test_an_answer_leaves_when_it_is_let_go(service: Service, house: House
     reader, writer = await asyncio.open_connection(*house.address)
     writer.write(b"one\n")
     await gate.held.wait()
-    noted = gate.note()
+    noted = gate.take_answers()
     writer.write(b"two\n")
     await gate.held.wait()
-    assert gate.note() != noted
+    assert gate.take_answers() != noted
     gate.release(noted)
     assert await reader.readline() == b"one\n"
     writer.close()
@@ -45,7 +45,7 @@ async def test_a_closed_gate_drops_what_it_holds(service: Service, house: House)
     reader, writer = await asyncio.open_connection(*house.address)
     writer.write(b"one\n")
     await gate.held.wait()
-    noted = gate.note()
+    noted = gate.take_answers()
     gate.close()
     gate.release(noted)
     assert await rest(reader) == b""
@@ -64,12 +64,12 @@ async def test_a_service_waits_while_too_much_is_held(
     held: list[tuple[Client, bytes]] = []
     while sum(len(data) for _, data in held) <= limits.GATE_BYTES_MAX:
         await gate.held.wait()
-        held += gate.note()
+        held += gate.take_answers()
     assert service.writers[0].transport.get_write_buffer_size() > 10_000_000
     gate.release(held)
     taken = 0
     while taken < 20_000_001:
-        gate.release(gate.note())
+        gate.release(gate.take_answers())
         taken += len(await reader.read(1_000_000))
     writer.close()
 
@@ -129,14 +129,14 @@ async def test_what_comes_for_a_client_that_has_gone_is_dropped(service: Service
     _, writer = await asyncio.open_connection(*house.address)
     writer.write(b"one\n")
     await gate.held.wait()
-    noted = gate.note()
+    noted = gate.take_answers()
     if broken:
         abort(service.writers[0])
         await gate.held.wait()
     abort(writer)
     await until(lambda: not house.doors)
     await gate.held.wait()
-    gate.release(noted + gate.note())
+    gate.release(noted + gate.take_answers())
 
 
 async def test_a_service_may_answer_before_it_has_read_all(service: Service, house: House) -> None:
@@ -145,7 +145,7 @@ async def test_a_service_may_answer_before_it_has_read_all(service: Service, hou
     _, writer = await asyncio.open_connection(*house.address)
     writer.write(b"one\n")
     await gate.held.wait()
-    ((client, _),) = gate.note()
+    ((client, _),) = gate.take_answers()
     client.pause(unread=True)
     (answers,) = service.writers
     answers.write(b"too much\n")
@@ -163,7 +163,7 @@ async def test_what_comes_for_a_service_that_has_gone_is_dropped(service: Servic
     await until(lambda: service.writers)
     abort(service.writers[0])
     await gate.held.wait()
-    noted = gate.note()
+    noted = gate.take_answers()
     ((client, _),) = noted
     client.send(b"one\n")
     client.end()
@@ -196,7 +196,7 @@ async def test_only_an_http_client_is_known_to_wait(service: Service, house: Hou
     _, writer = await asyncio.open_connection(*house.address)
     writer.write(first)
     await gate.held.wait()
-    gate.release(gate.note())
+    gate.release(gate.take_answers())
     writer.write(b"no whole line")
     await until(lambda: gate.unanswered)
     answered = asyncio.create_task(gate.answered())

@@ -362,7 +362,7 @@ async def test_a_deposed_gate_drops_what_it_holds_and_the_next_is_asked(http_hou
     http_house.behind = gate = Gate(script.address)
     client[1].write(GET)
     await gate.held.wait()
-    noted = gate.note()
+    noted = gate.take_answers()
     other = ANSWER.replace(b"ok", b"no")
     await served_by(http_house, other)
     gate.release(noted)
@@ -376,7 +376,7 @@ async def test_what_is_answered_after_the_last_answer_is_dropped(http_house: Hou
     client[1].write(GET + GET)
     for _ in range(2):
         await gate.held.wait()
-        gate.release(gate.note())
+        gate.release(gate.take_answers())
         script.transports[0].write(ANSWER)
     assert await client[0].read() == LAST
 

@@ -52,9 +52,9 @@ class Echo:
 
     def leave(self) -> None:
         """Have everything count that has been answered, and let it go."""
-        answers = self.gate.note()
-        self.keys.note(self.gate.notes)
-        self.gate.notes.clear()
+        answers = self.gate.take_answers()
+        self.keys.note(self.gate.key_notes)
+        self.gate.key_notes.clear()
         self.gate.release(answers)
 
     async def ask(self, *parts: bytes, count: int = 1) -> list[bytes]:

@@ -8,8 +8,16 @@
   the writes that `watch` can't see, and `strays` those outside the directory.
 - A replica that missed more than the log holds gets a whole image by `catch_up`.
 - Clients come in at the `front`, each by a `door`, or by an `http_door` that follows their `exchanges`. What they are
-  answered waits at the `gate`. From a follower the way is: HttpDoor, Guest, the executor's Door, Caller, service.
+  answered waits at the `gate`. A replica in `isolation` has none of them wait for ever.
 - Replicas that are `leaving` together wait for each other's clients.
 - A `keyed_gate` has a request with a key executed once, and `keys` holds what came of it.
 - What operators want are `errands`, by which files go `outside` and come in. `copy` puts one replica together.
+
+The way of a request, where `==` is a socket. Answers come back to an HttpDoor by its ClientProxy.
+
+    at the executor    client == HttpDoor - Caller (in the Gate) == service
+    at a follower      client == HttpDoor - Guest (in a Passage) == Door - Caller (in the Gate) == service
+
+The executor is not the leader of the consensus by definition. But a leader asks for that at once, so they differ only
+for a moment after an election.
 """

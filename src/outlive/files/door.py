@@ -21,7 +21,8 @@ class Door(asyncio.Protocol):
         self._patience = limits.LEADERLESS_SECONDS_MAX if patience is None else patience
         self._welcome = welcome
         """Sent to the client before anything else, once there is somebody to serve it."""
-        self._client: Client | None = None
+        self._service: Client | None = None
+        """This client's connection to whoever executes the service."""
         self._early: list[bytes] = []
         """What came before there was anybody to take it; no more is read than the kernel had given us."""
         self._ended = False
@@ -49,42 +50,42 @@ class Door(asyncio.Protocol):
         for data in self._early:
             client.send(data)
         self._early.clear()
-        self._client = client
+        self._service = client
         self._transport.resume_reading()
         if self._ended:
             client.end()
 
     def data_received(self, data: bytes) -> None:
         """Pass on what the client sent."""
-        if self._client is None:
+        if self._service is None:
             self._early.append(data)
         else:
-            self._client.send(data)
+            self._service.send(data)
 
     def eof_received(self) -> bool:
         """Keep the connection for what is still to come."""
         self._ended = True
-        if self._client is not None:
-            self._client.end()
+        if self._service is not None:
+            self._service.end()
         return True
 
     def pause_writing(self) -> None:
         """The client does not read."""
-        if self._client is not None:
-            self._client.pause(unread=True)
+        if self._service is not None:
+            self._service.pause(unread=True)
 
     def resume_writing(self) -> None:
         """It does again."""
-        if self._client is not None:
-            self._client.pause(unread=False)
+        if self._service is not None:
+            self._service.pause(unread=False)
 
     def connection_lost(self, error: Exception | None) -> None:
         """The client is gone."""
         self.on_gone(self)
-        if self._client is not None and self._ended:
-            self._client.lose()
-        elif self._client is not None:
-            self._client.break_off()
+        if self._service is not None and self._ended:
+            self._service.lose()
+        elif self._service is not None:
+            self._service.break_off()
 
     def abort(self) -> None:
         """Cut the connection."""
@@ -92,7 +93,7 @@ class Door(asyncio.Protocol):
 
     def give_up(self) -> None:
         """Cut the connection if it leads to the service: no answer can come."""
-        if self._client is not None:
+        if self._service is not None:
             self.abort()
 
     def retire(self) -> None:

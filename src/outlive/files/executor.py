@@ -1,6 +1,6 @@
 """Has the service executed here while this replica is the one to do so, and its answers wait for its files.
 
-One round after the other: note which answers have arrived, look at the files, have the log take what has changed, and
+One round after the other: take the answers that wait, look at the files, have the log take what has changed, and
 let the answers go once that has counted. Where nothing has changed, a read barrier takes its place: it shows that
 nobody else executes, and that all earlier changes have counted.
 """
@@ -81,11 +81,12 @@ class Me(NamedTuple):
 
     replica: ReplicaId
     life: bytes
-    """Drawn at each start: what an earlier life of this replica asked for is not for this one."""
+    """Drawn at each start: what an earlier life of this replica asked for is not for this one. Drawing it
+    anew ends a reign, since its `Lead` then names somebody else."""
 
 
 class Executor:
-    """One replica of the service."""
+    """Executes the service here in each reign of this replica, and asks for one while it leads the consensus."""
 
     def __init__(
         self,
@@ -166,7 +167,7 @@ class Executor:
     # --- one reign ---------------------------------------------------------------------------------------------------
 
     async def _execute(self, reign: Reign) -> None:
-        """Serve until another replica has come to lead."""
+        """Serve until another reign has begun."""
         log.info("executes", since=reign.began)
         serving = asyncio.create_task(self._serve(reign))
         try:
@@ -232,49 +233,49 @@ class Executor:
     async def _round(self, reign: Reign, gate: Gate, capture: Capture) -> Reign | None:
         """Release the answers that have arrived, once it is safe. Return what holds then; None if the reign is over."""
         await gate.gather()
-        with contextlib.ExitStack() as stop:
+        with contextlib.ExitStack() as standstill:
             async with self._mirror.changing:
                 if self._mirror.reign != reign:
                     return None  # the image may be another one's
-                answers = gate.note()
-                changes = await self._look(capture, gate, stop)
+                answers = gate.take_answers()
+                changes = await self._look(capture, gate, standstill)
             if changes:
                 reign = await self._count(reign, capture.read(changes), small=is_small(changes))
-            elif answers or gate.exit_code_noted:
+            elif answers or gate.exit_code_taken:
                 await self.barrier()
                 if self._mirror.reign != reign:
                     return None  # somebody else may have answered writes since
         gate.release(answers)
         return reign
 
-    async def _look(self, capture: Capture, gate: Gate, stop: contextlib.ExitStack) -> list[Change | Unread]:
+    async def _look(self, capture: Capture, gate: Gate, standstill: contextlib.ExitStack) -> list[Change | Unread]:
         """Return what the service has changed, with the notes of keys that belong to it.
 
-        The service stands still until `stop` is closed. That is at once, unless there is too much to hold in memory.
+        The service stands still until `standstill` is closed. That is at once, unless too much is left to read.
         """
         changes: list[Change | Unread] = []
-        count = len(gate.notes)
-        if self.service.pid is not None:  # between two starts its directory is made anew
+        keys_seen = len(gate.key_notes)
+        if self.service.pid is not None:  # between two starts the directory that holds the link is made anew
             self._places.check_link()
         if not capture.idle:
             await self._processes.still.acquire()
-            stop.callback(self._processes.still.release)
-            changes, count = await in_thread(self._look_while_stopped, capture, gate.notes, stop)
+            standstill.callback(self._processes.still.release)
+            changes, keys_seen = await in_thread(self._look_while_stopped, capture, gate.key_notes, standstill)
             if not capture.left_unread:
-                stop.close()
+                standstill.close()
         gate.updates += bool(changes)
-        changes += gate.notes[:count]
-        del gate.notes[:count]
+        changes += gate.key_notes[:keys_seen]
+        del gate.key_notes[:keys_seen]
         return changes
 
     def _look_while_stopped(
-        self, capture: Capture, notes: list[Keyed], stop: contextlib.ExitStack
+        self, capture: Capture, notes: list[Keyed], standstill: contextlib.ExitStack
     ) -> tuple[list[Change | Unread], int]:
         """Return also how many notes there are. Now the files hold nothing of any request that is not among them, and
         all of those that have been answered."""
         with contextlib.ExitStack() as moment:
             moment.enter_context(self._processes.stopped())
-            for _ in range(SWAP_TICKS_MAX):
+            for _ in range(SWAP_TICKS_MAX):  # it may be between the two renames by which it swaps its directory
                 if not capture.has_just_gone:
                     break
                 moment.close()
@@ -283,13 +284,13 @@ class Executor:
             changes = capture.look()
             self._refuse_wipe(changes)
             if capture.left_unread:
-                stop.enter_context(moment.pop_all())
+                standstill.enter_context(moment.pop_all())
             return changes, len(notes)
 
     def _refuse_wipe(self, changes: list[Change | Unread]) -> None:
         """Raise StorageBroken if the working copy itself is being deleted. The others must not follow.
 
-        The service stands still, so files that go on vanishing are somebody else's doing.
+        The service stands still, so files that go on vanishing are somebody else's doing: wait to see how that ends.
         """
         gone, before = sum(isinstance(change, Gone) for change in changes), math.inf
         while gone >= MANY_GONE and (now := sum(len(files) for *_, files in os.walk(self._places.work))) < before:
@@ -303,7 +304,7 @@ class Executor:
     async def _count(self, reign: Reign, changes: Iterable[Change], *, small: bool = False) -> Reign:
         """Return what holds once these changes have counted.
 
-        If another replica comes to lead they never do, and `_execute` cancels this.
+        If another reign begins they never do, and `_execute` cancels this.
         """
         entry = None
         entries = entries_for(Name(reign.began, next(self._numbers)), reign.last, changes)

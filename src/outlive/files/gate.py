@@ -74,7 +74,7 @@ class Passage:
         self._clients.pop(client, None)
         self.unanswered.discard(client)
 
-    def answer(self, client: Client, data: bytes) -> None:
+    def on_answer(self, client: Client, data: bytes) -> None:
         """Take an answer for a client; none at all is the end of its connection."""
         client.answer(data)
 
@@ -93,7 +93,7 @@ class Gate(Passage):
 
     def __init__(self, address: tuple[str, int], kind: type[Client] | None = None) -> None:
         super().__init__(address, kind)
-        self.notes: list[Keyed] = []
+        self.key_notes: list[Keyed] = []
         """Of requests with a key, in the order in which they were begun or answered."""
         self.log_index: Callable[[], Index] = lambda: 0
         """Tells how far the log is."""
@@ -105,15 +105,15 @@ class Gate(Passage):
         self._awaited: set[Client] = set()
         """Whose answers `answered` waits for."""
         self._last_round = 0
-        """How many answers were noted last."""
+        """How many answers were taken last."""
         self._body_timer: asyncio.TimerHandle | None = None
         self._marks: list[asyncio.Future[bool]] = []
-        self._noted: list[asyncio.Future[bool]] = []
-        """Marks that go with the answers noted last."""
-        self._exit_code_waits = self.exit_code_noted = False
+        self._marks_taken: list[asyncio.Future[bool]] = []
+        """Marks that go with the answers taken last."""
+        self._exit_code_waits = self.exit_code_taken = False
         """One of those marks holds back an exit code, which needs a read barrier as any answer does."""
 
-    def answer(self, client: Client, data: bytes) -> None:
+    def on_answer(self, client: Client, data: bytes) -> None:
         """Hold an answer back."""
         client.hold(data)
         self.unanswered.discard(client)
@@ -140,11 +140,11 @@ class Gate(Passage):
         if self._last_round > 1 and len(self.unanswered) >= BUSY_CLIENTS:
             await asyncio.sleep(BUSY_SECONDS)
 
-    def note(self) -> list[tuple[Client, bytes]]:
+    def take_answers(self) -> list[tuple[Client, bytes]]:
         """Return the answers that have arrived. What they tell of is in the service's files by now."""
         answers, self._answers = self._answers, []
-        self._noted, self._marks = self._marks, []
-        self.exit_code_noted, self._exit_code_waits = self._exit_code_waits, False
+        self._marks_taken, self._marks = self._marks, []
+        self.exit_code_taken, self._exit_code_waits = self._exit_code_waits, False
         self._last_round = len(answers)
         self.held.clear()
         return answers
@@ -154,7 +154,7 @@ class Gate(Passage):
         for client, data in answers:
             client.index = self.log_index()
             client.answer(data)
-        self._settle(self._noted, counted=True)
+        self._settle(self._marks_taken, counted=True)
 
     def settled(self, *, exit_code: bool = False) -> asyncio.Future[bool]:
         """Return what tells whether all has counted that is in the service's files by now: no if the gate is closed."""
@@ -176,7 +176,7 @@ class Gate(Passage):
     def close(self) -> None:
         """Cut all connections; what is held back never leaves."""
         super().close()
-        self._settle(self._noted + self._marks, counted=False)
+        self._settle(self._marks_taken + self._marks, counted=False)
 
     def _settle(self, marks: list[asyncio.Future[bool]], *, counted: bool) -> None:
         for mark in marks:
@@ -185,7 +185,10 @@ class Gate(Passage):
 
 
 class Client(asyncio.Protocol):
-    """One client: its connection to us, `transport`, and the one that was opened for it."""
+    """One client's way to the service: the protocol of the connection that was opened for it.
+
+    Answers go to `transport`, which is the client's own connection, or stands for that.
+    """
 
     def __init__(self, passage: Passage, transport: asyncio.Transport) -> None:
         self._passage = passage
@@ -242,14 +245,14 @@ class Client(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Take an answer."""
-        self._passage.answer(self, data)
+        self._passage.on_answer(self, data)
 
     def connection_lost(self, error: Exception | None) -> None:
         """Take the end of the connection as the last answer."""
         self._broken = error is not None or self._passage.is_dying()
         if error is not None and (data := self._not_taken()):
             self.data_received(data)
-        self._passage.answer(self, b"")
+        self._passage.on_answer(self, b"")
 
     def _not_taken(self) -> bytes:
         """Return what came before the connection broke: a service may refuse a body that we are still sending."""

@@ -4,6 +4,15 @@ A request goes to the next one if nobody has got any of it, or if it changes not
 repeat is told. Else its client is told that the outcome is not known. All bytes pass as they are: bodies of any size,
 streams of events, and after an upgrade whatever follows. Only a write with an `Idempotency-Key` is collected first, and
 goes to the gate by itself (see `keyed_gate`).
+
+When the connection to the service ends (`HttpDoor.lose_service`):
+
+    nothing is asked                                      nothing happens; the next request finds a service
+    a write with a key is still being collected           the same: nobody has got any of it
+    all that is unanswered is whole, and safe or keyed    it is sent again, ASKED_AGAIN_MAX times at most
+    anything else is unanswered                           504, and the connection ends
+    an answer has begun                                   the client is reset
+    it is a stream of bytes by now                        it ends as the service's connection did
 """
 
 from __future__ import annotations
@@ -89,7 +98,7 @@ class HttpDoor(asyncio.Protocol):
         if first and not all(request.safe for request in self._exchanges.awaited) and self._no_room():
             self._refuse(DISKS_FULL)
         elif self._exchanges.opaque and self._exchanges.later:
-            reset(self._client)  # a write with a key waits for the end of an answer, and that can't be told
+            reset(self._client)  # a head is too long, or a write with a key waits for an end that can't be told
         elif self._exchanges.keyed is not None:
             self._on_keyed(self._exchanges.keyed, data)
         elif self._service is not None:

@@ -69,13 +69,13 @@ class KeyedGate(Gate):
     def begin(self, note: Keyed) -> None:
         """The service is about to get a request."""
         self.under_way.add(note.id)
-        self.notes.append(note)
+        self.key_notes.append(note)
 
     def end(self, note: Keyed, outcome: Outcome) -> None:
         """The service has answered it, or never will."""
         packed = _encode(outcome)
         data = packed if len(packed) <= limits.PIECE_BYTES else b""
-        self.notes.append(Keyed(note.id, note.fingerprint, data))
+        self.key_notes.append(Keyed(note.id, note.fingerprint, data))
 
     def known(self, note: Keyed) -> Outcome | None:
         """Return what a request is answered that the service is not to get."""
@@ -205,7 +205,7 @@ class Caller(Client):
             self._answered = True
             self._service.close()
             self._gate.end(self._note, outcome)
-            self._gate.answer(self, response_bytes(outcome, b"", head_only=False, close=False))
+            self._gate.on_answer(self, response_bytes(outcome, b"", head_only=False, close=False))
 
     def answer(self, data: bytes) -> None:
         """Let an answer go. What it tells has counted, so a repeat is answered from there."""

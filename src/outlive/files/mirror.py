@@ -59,7 +59,7 @@ class Mirror:
         self.on_progress: Callable[[], None] = lambda: None
         """Told when more of the log was applied."""
         self.on_lead: Callable[[], None] = lambda: None
-        """Told when another replica has come to execute the service."""
+        """Told when another reign has begun, or may have."""
         self.on_slot: Callable[[], None] = lambda: None
         """Told of each slot that was applied."""
         self.on_compare: Callable[[Index, Comparing, Reign], Awaitable[None]] = lambda *_: asyncio.sleep(0)

@@ -28,7 +28,7 @@ class Reach:
 
     @property
     def served(self) -> bool:
-        """Whether the service is up, or was a moment ago: during a fail-over, clients had best wait here."""
+        """Whether the service has come up in this reign, or that is young: in a fail-over clients had best wait."""
         return asyncio.get_running_loop().time() < self._good_until
 
     async def run(self) -> None:

@@ -25,13 +25,13 @@ class JudgedGate:
         self._written = 0
         """How long the service's list was when the last answer was noted."""
         require(images.executors.setdefault(self._began, mirror) is mirror, ONE_LIFE, self._began)
-        self._note, self._release = gate.note, gate.release
-        gate.note, gate.release = self.note, self.release  # type: ignore[method-assign]
+        self._take_answers, self._release = gate.take_answers, gate.release
+        gate.take_answers, gate.release = self.take_answers, self.release  # type: ignore[method-assign]
 
-    def note(self) -> list[tuple[Client, bytes]]:
+    def take_answers(self) -> list[tuple[Client, bytes]]:
         """Take down what these answers may rest on."""
         self._newest, self._written = self._images.newest_reign, _length(self._work)
-        return self._note()
+        return self._take_answers()
 
     def release(self, answers: list[tuple[Client, bytes]]) -> None:
         """Judge them as they leave."""

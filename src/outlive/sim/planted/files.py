@@ -96,8 +96,8 @@ CHOSEN = rewritten(
     (_WAIT, _MORE),
     _is_chosen=_is_chosen,
 )
-_LOOK = "changes = await self._look(capture, gate, stop)"
-NOTE_LATE = rewritten(Executor, "_round", (_LOOK, f"{_LOOK}; answers += gate.note()"))
+_LOOK = "changes = await self._look(capture, gate, standstill)"
+NOTE_LATE = rewritten(Executor, "_round", (_LOOK, f"{_LOOK}; answers += gate.take_answers()"))
 
 
 def _look_without_the_newest(self: Capture) -> list[Change | Unread]:
@@ -125,7 +125,7 @@ async def _read_ahead(executor: Executor, gate: Gate, capture: Capture) -> None:
     """Have another round, for reads only, before the update of this one has counted."""
     await asyncio.sleep(limits.TICK_SECONDS)
     if capture.idle:
-        answers = gate.note()
+        answers = gate.take_answers()
         await executor.barrier()
         gate.release(answers)
 
@@ -180,13 +180,13 @@ FIRST_ANY = Altered(FirstImage, {"may_lead": True, "_refuse_other": lambda self,
 
 # --- idempotency keys ------------------------------------------------------------------------------------------------
 
-BEGUN = rewritten(KeyedGate, "begin", ("self.notes.append(note)", "pass"))
+BEGUN = rewritten(KeyedGate, "begin", ("self.key_notes.append(note)", "pass"))
 
 
 def _forget_at_death(self: Caller, error: Exception | None) -> None:
     if self._note and not self._answered and (error is not None or self._gate.is_dying()):
         self._gate.under_way.discard(self._note.id)
-        self._gate.notes[:] = [note for note in self._gate.notes if note.id != self._note.id]
+        self._gate.key_notes[:] = [note for note in self._gate.key_notes if note.id != self._note.id]
         self._note, self._left = None, True
         Client.cut(self)
     else:
@@ -195,8 +195,8 @@ def _forget_at_death(self: Caller, error: Exception | None) -> None:
 
 _connection_lost = Caller.connection_lost
 BEGUN_CRASH = Altered(Caller, {"connection_lost": _forget_at_death})
-KEYS_EARLY = rewritten(Executor, "_look", ("changes, count = await", "changes, _ = await"))
-KEYS_LATE = rewritten(Executor, "_look", ("changes += ", "count = len(gate.notes); changes += "))
+KEYS_EARLY = rewritten(Executor, "_look", ("changes, keys_seen = await", "changes, _ = await"))
+KEYS_LATE = rewritten(Executor, "_look", ("changes += ", "keys_seen = len(gate.key_notes); changes += "))
 KEYS_BARRIER = rewritten(
     Executor, "_round", ("if changes:", "if not all(isinstance(change, Keyed) for change in changes):")
 )
@@ -204,7 +204,7 @@ KEYS_BARRIER = rewritten(
 
 def _known_at_once(self: KeyedGate, note: Keyed) -> Outcome | None:
     known = _known(self, note)
-    told = [held.data for held in self.notes if held.id == note.id and held.data]
+    told = [held.data for held in self.key_notes if held.id == note.id and held.data]
     return msgspec.msgpack.decode(told[0], type=Outcome) if known is KEY_IN_FLIGHT and told else known
 
 
