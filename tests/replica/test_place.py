@@ -57,7 +57,8 @@ def test_what_the_service_changed_is_known(tmp_path: Path, project: Path) -> Non
     (tmp_path / "place" / "app.py").write_text("edoc")
     (tmp_path / "place" / "empty" / "todo.db").touch()
     (tmp_path / "place" / "link").unlink()
-    assert place.strays() == ["app.py", "empty/todo.db", "link"]
+    (tmp_path / "place" / ".session_cache").mkdir()
+    assert place.strays() == [".session_cache", "app.py", "empty/todo.db", "link"]
     assert Place(state_dir=tmp_path).strays() == []
 
 

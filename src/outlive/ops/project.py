@@ -3,7 +3,7 @@
     copied      the files below the working directory. A link that leads out of it is replaced by what it leads to
     linked      .venv, venv and node_modules: large, and bound to their path. Copies read the user's own, but for
                 packages of the project itself that are installed there
-    left out    .git, __pycache__, caches (.*_cache), what runs keep, files that our own output goes to, sockets and
+    left out    .git, __pycache__, Python's caches, what runs keep, files that our own output goes to, sockets and
                 pipes, and links to nothing outside
 
 Each copy of the service gets a place of its own made from this copy before it starts (`replica/place.py`), so that what

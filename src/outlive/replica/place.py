@@ -15,8 +15,8 @@ from typing import NamedTuple
 from outlive.durable import copy_tree, remove_tree, sync_file_system
 from outlive.errors import StorageBroken
 
-CACHE = re.compile(r"__pycache__|\..*_cache")
-"""Names of directories that hold nothing but what can be made again."""
+CACHE = re.compile(r"__pycache__|\.(?:pytest|mypy|ruff|import_linter)_cache")
+"""Directories that hold nothing but what can be made again. Another such name, as .session_cache, may hold state."""
 
 
 class Place(NamedTuple):
