@@ -238,6 +238,22 @@ async def test_a_contract_service_that_is_far_enough_needs_no_restore(contract: 
     await again.close()
 
 
+async def test_a_contract_service_gets_the_snapshot_if_its_answers_before_that_were_never_agreed(
+    contract: Copy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    contract.run()
+    contract.deliver(*range(1, 16))
+    await contract.has_snapshot(10)
+    await contract.ready(15)
+    await contract.close()
+    again = Copy(1, tmp_path, Mesh(), contract.ordering.log, mode="contract", depth=1, keeper=contract.keeper)
+    monkeypatch.setattr(again.applier.majority.agreement, "has_unagreed_until", lambda index: index == 10)
+    again.run()
+    await again.ready(15)
+    assert again.keeper.puts == 1
+    await again.close()
+
+
 async def test_a_contract_service_behind_the_log_gets_the_snapshot(contract: Copy) -> None:
     contract.run()
     contract.deliver(*range(1, 16))

@@ -22,7 +22,7 @@ from tests.replica.parts import (
 from outlive import limits
 from outlive.errors import Misuse
 from outlive.replica.agreement import WrongAnswer
-from outlive.replica.answers import AnswerDigest
+from outlive.replica.answers import AnswerDigest, to_request
 from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.majority import Trouble
 from outlive.replica.notes import Resume, SetAside, Unrepeatable
@@ -144,6 +144,28 @@ async def test_a_contract_service_that_may_hold_what_was_set_aside_does_not_serv
     else:
         await until(lambda: contract.process.restarts > 1)
         assert not contract.recovery.ready
+
+
+async def test_a_contract_service_does_not_keep_what_it_answered_in_an_earlier_life_and_is_set_aside(
+    contract: Copy,
+) -> None:
+    """It is not its last command, and the ledger knows all of them."""
+    contract.tiny.answer = saves_its_index(contract, first=3)
+
+    def forget() -> None:
+        contract.tiny.answer = saves_its_index(contract)
+
+    contract.process.forget = forget
+    contract.deliver(1, 2, 3)
+    agreement = contract.majority.agreement
+    for index in (1, 2, 3):
+        answer = AnswerDigest()(Outcome(200, b"", b"%d" % index))
+        agreement._ledger.put(index, to_request(command(index).request_id, answer))
+    agreement.recalled = agreement.agreed = 3
+    contract.majority.rulings.tell(SetAside(2))
+    contract.run()
+    await contract.ready(4)
+    assert contract.tiny.bodies() == [b"1", b"3"]
 
 
 async def test_a_contract_service_without_a_snapshot_executes_the_log_from_its_beginning(contract: Copy) -> None:

@@ -195,7 +195,7 @@ class Agreement:
         if digest != NOT_EXECUTED and self.next_set_aside(index) == index:
             self._found_wrong(WrongAnswer(index, digest, NOT_EXECUTED))  # it was at the service when that was decided
             return
-        if digest == NOT_EXECUTED and self._ledger.get(index) not in (NOT_EXECUTED, UNKNOWN):
+        if digest == NOT_EXECUTED and self.has_answer(index):
             self.agreed = min(self.agreed, index - 1)  # an operator had it set aside: what followed is answered anew
             self._ledger.cut(index - 1)
         if index > self._ledger.last:
@@ -213,6 +213,14 @@ class Agreement:
     def may_have_forgotten(self, index: Index) -> bool:
         """Say whether an earlier life of this copy may have answered a command, without anybody knowing what."""
         return index > self._ledger.last and not self.remembers(index)
+
+    def has_answer(self, index: Index) -> bool:
+        """Say whether the ledger tells that a command was executed."""
+        return self._ledger.get(index) not in (NOT_EXECUTED, UNKNOWN)
+
+    def has_unagreed_until(self, index: Index) -> bool:
+        """Say whether this copy gave answers up to there that a start from a peer's snapshot would never compare."""
+        return self.agreed < min(index, self._ledger.last)
 
     def said_503(self, index: Index) -> bool:
         """Say whether it is known that the answer to a command was 503."""

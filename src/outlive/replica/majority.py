@@ -301,6 +301,8 @@ class Majority:
         answered, ruling = self.answered(index), self.rulings.of(index)
         if answered is not None and answered.command.method and ruling is not None and ruling.blamed == index:
             self.undoing = letter(index, answered.command, ruling.cause, ruling.differing)
+        if self.agreement.keeps_each_answer and self.agreement.has_answer(index):
+            self.differs_since(index)  # an earlier life may have executed it, and such a service has kept that
         self._begin_again(index, SET_ASIDE)
 
     def _on_retrial(self, first: Index, last: Index) -> None:

@@ -318,11 +318,11 @@ class Rulings:
                 self.report(note.index, note.cause)
         elif isinstance(note, SetAside):
             if self.of(note.index) is None and note.index not in {*self._before.letters, *self._before.dealt_with}:
-                self.on_snapshots_invalid(note.index, at)  # if it was answered, snapshots since then hold it,
-                self.on_excused(note.index, at, True)  # and later answers may rest on it
+                self.on_snapshots_invalid(note.index, at)  # if it was answered, snapshots since then hold it
                 if note.index <= self._ahead.trimmed:
                     log.error("a command can't be undone here: the log begins after it", index=note.index, hint=REPLACE)
                 self._set_aside(Ruling(note.index, "operator"))
+                self.on_excused(note.index, at, True)  # later answers may rest on it. Last, for this erases its own
         elif isinstance(note, Unrepeatable):
             self._on_unrepeatable(at, note)
         else:

@@ -97,7 +97,7 @@ class Starter:
         self.began_with = 0 if snapshot is None else snapshot.index
         if self._mode == "contract" and self._majority.wrong_at != HALF_BUILT:
             last = await self._told_index()
-            if last >= self.began_with:
+            if last >= self.began_with and not self._majority.agreement.has_unagreed_until(self.began_with):
                 return await self._go_on(last, snapshot)
         await self._rebuild(snapshot)
         return True
