@@ -153,3 +153,16 @@ async def test_a_command_whose_replica_is_lost_has_no_exit_code(trio: Trio, noth
     await trio.stop(at)
     with pytest.raises(Misuse, match=LOST.what):
         await ending
+
+
+async def test_an_export_without_a_majority_fails_in_time(
+    trio: Trio, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await trio.start()
+    await trio.ask("POST", "one")
+    alone = trio.executing()
+    await trio.stop(*trio.lives.keys() - {alone})
+    monkeypatch.setattr(limits, "LEADERLESS_SECONDS_MAX", 0.2)
+    with pytest.raises(Misuse, match="no majority answers"):
+        await trio.lives[alone].copy.errands.take_out(tmp_path / "backup")
+    assert not (tmp_path / "backup").exists()

@@ -16,7 +16,7 @@ import pytest
 from outlive.errors import Misuse
 from outlive.files.errands import Errands
 from outlive.files.outside import NOT_HERE
-from outlive.ops.hatch import NAME, Done, Export, Hatch, Import, Refused, hand_in
+from outlive.ops.hatch import NAME, Done, Export, Hatch, Import, Refused, Spot, hand_in
 from outlive.types import Index
 
 
@@ -30,6 +30,10 @@ class Clerk:
 
     async def replace(self, source: Path, before: Path) -> Index:
         raise NOT_HERE
+
+
+def spot(name: str) -> Spot:
+    return Spot.of(Path(name))
 
 
 @pytest.fixture
@@ -47,10 +51,20 @@ async def directory(tmp_path: Path) -> AsyncIterator[Path]:
 
 
 async def test_an_errand_is_done_or_refused_in_the_words_of_the_replica(directory: Path) -> None:
-    assert await asyncio.to_thread(hand_in, directory, Export("new")) == Done(7)
+    assert await asyncio.to_thread(hand_in, directory, Export(spot("new"))) == Done(7)
     refused = Refused("something is there already", "name another", elsewhere=False)
-    assert await asyncio.to_thread(hand_in, directory, Export("taken")) == refused
-    assert await asyncio.to_thread(hand_in, directory, Import("a", "b")) == Refused(NOT_HERE.what, NOT_HERE.hint, True)
+    assert await asyncio.to_thread(hand_in, directory, Export(spot("taken"))) == refused
+    assert await asyncio.to_thread(hand_in, directory, Import(spot("a"), spot("b"))) == Refused(
+        NOT_HERE.what, NOT_HERE.hint, True
+    )
+
+
+async def test_a_path_that_leads_to_another_disk_for_the_caller_is_refused(directory: Path) -> None:
+    """The backup would land below the mount point, on the disk that it is a backup of."""
+    mounted_later = Spot(str(directory / "backup"), Spot.of(Path("/proc")).found)
+    answer = await asyncio.to_thread(hand_in, directory, Export(mounted_later))
+    assert isinstance(answer, Refused)
+    assert "see another disk" in answer.what
 
 
 async def test_nonsense_ends_its_own_connection_alone(directory: Path) -> None:
@@ -60,11 +74,11 @@ async def test_nonsense_ends_its_own_connection_alone(directory: Path) -> None:
         os.close(descriptor)
         caller.send(b"[1]")
         assert await asyncio.to_thread(caller.recv, 1) == b""
-    assert await asyncio.to_thread(hand_in, directory, Export("new")) == Done(7)
+    assert await asyncio.to_thread(hand_in, directory, Export(spot("new"))) == Done(7)
 
 
 def test_a_replica_that_does_not_live_leaves_it_to_the_others(tmp_path: Path) -> None:
-    answer = hand_in(tmp_path, Export("new"))
+    answer = hand_in(tmp_path, Export(spot("new")))
     assert isinstance(answer, Refused)
     assert answer.elsewhere
 

@@ -14,6 +14,7 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
+from outlive import limits
 from outlive.errors import Misuse
 from outlive.files.entries import NOTHING
 from outlive.files.executor import Executor
@@ -41,13 +42,21 @@ class Errands:
         refuse_taken(to)
         while True:
             image = self._mirror.image
-            await self._executor.barrier()
+            await self._catch_up()
             async with self._mirror.changing:
                 if self._mirror.reign.last == NOTHING:
                     raise Misuse("there are no files yet", "try again when the service has started")
                 if self._mirror.image is image:  # a peer's may be newer in one file than in another
                     await in_thread(copy_out, image.files, to)
                     return self._mirror.index
+
+    async def _catch_up(self) -> None:
+        try:
+            async with asyncio.timeout(limits.LEADERLESS_SECONDS_MAX):
+                await self._executor.barrier()
+        except TimeoutError:
+            what = "nothing shows that this replica has all that was answered: no majority answers, or it is far behind"
+            raise Misuse(what, "see `outlive status`; nothing was copied") from None
 
     async def replace(self, source: Path, before: Path) -> Index:
         """Have the files in `source` take the place of the service's, which go to `before`; return where that counted.

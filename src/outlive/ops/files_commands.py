@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 import time
 from collections.abc import Iterator
@@ -13,7 +12,7 @@ import typer
 
 from outlive import limits
 from outlive.errors import Misuse
-from outlive.ops.hatch import Done, Errand, Execute, Export, Import, hand_in
+from outlive.ops.hatch import Done, Errand, Execute, Export, Import, Spot, hand_in
 from outlive.ops.hosts import seat
 from outlive.ops.options import DataDir, ask, run_directory
 
@@ -29,7 +28,7 @@ def take_out(
     data_dir: DataDir = None,
 ) -> None:
     """Copy the service's files to a directory, as they are at one moment: a service can start on them."""
-    _do(data_dir, Export(os.path.abspath(directory)))
+    _do(data_dir, Export(Spot.of(directory)))
     print(f"the service's files are in {directory}", file=sys.stderr)
 
 
@@ -44,7 +43,7 @@ def replace(
 ) -> None:
     """Have other files take the place of the service's, at all replicas. The service starts anew with them."""
     aside = before or directory.with_name(f"{directory.name}.before")
-    _do(data_dir, Import(os.path.abspath(directory), os.path.abspath(aside)))
+    _do(data_dir, Import(Spot.of(directory), Spot.of(aside)))
     print(f"the service has the files of {directory}; those before are in {aside}", file=sys.stderr)
 
 

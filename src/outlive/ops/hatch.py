@@ -33,17 +33,39 @@ _PEER = struct.Struct("3i")
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
 
 
+class Spot(msgspec.Struct, frozen=True):
+    """A path, and what the caller finds there. A replica has mounts of its own, and may find another disk."""
+
+    path: str
+    found: tuple[int, int]
+    """Device and inode: its own, or those of the nearest directory above it."""
+
+    @classmethod
+    def of(cls, path: Path) -> Spot:
+        """Return it as this process sees it."""
+        whole = Path(os.path.abspath(path))
+        found = next(os.stat(each) for each in (whole, *whole.parents) if os.path.exists(each))
+        return cls(str(whole), (found.st_dev, found.st_ino))
+
+    def here(self) -> Path:
+        """Return the path. Raises Misuse if this process finds something else there."""
+        if Spot.of(Path(self.path)) != self:
+            what = f"the replicas see another disk there than this command, as after a later mount - {self.path}"
+            raise Misuse(what, "name a directory that they see too, and move the files yourself")
+        return Path(self.path)
+
+
 class Export(msgspec.Struct, frozen=True, tag=True):
     """Take the service's files out."""
 
-    to: str
+    to: Spot
 
 
 class Import(msgspec.Struct, frozen=True, tag=True):
     """Have others take their place."""
 
-    source: str
-    before: str
+    source: Spot
+    before: Spot
 
 
 class Execute(msgspec.Struct, frozen=True, tag=True):
@@ -107,9 +129,9 @@ class Hatch:
 
     async def _do(self, errand: Errand, streams: Sequence[int], caller: socket.socket) -> int:
         if isinstance(errand, Export):
-            return await self._errands.take_out(Path(errand.to))
+            return await self._errands.take_out(errand.to.here())
         if isinstance(errand, Import):
-            return await self._errands.replace(Path(errand.source), Path(errand.before))
+            return await self._errands.replace(errand.source.here(), errand.before.here())
         command = await self._errands.start(self._own_words(errand.command), streams)
         passing = asyncio.create_task(_pass_signals(caller, command))
         try:
