@@ -61,6 +61,19 @@ def test_what_was_answered_outlives_whoever_executes(clusters: Clusters, project
     assert [path.name for path in (project / "data").iterdir()] == ["readme"], "nothing of the user's is written to"
 
 
+@pytest.mark.slow
+def test_a_write_that_no_majority_takes_is_said_to_be_unknown(clusters: Clusters, project: Path) -> None:
+    cluster = clusters.start(COMMAND, "--files", "data", project=project)
+    assert write(cluster, "before")
+    alone = cluster.replica(executing(cluster))
+    with ExitStack() as paused, Client(alone.client_url, 30) as client:
+        for other in cluster.status().replicas:
+            if other.name != alone.name:
+                cluster.command(other.name, "pause")
+                paused.callback(cluster.command, other.name, "resume")
+        assert client.ask("POST", "/", b"alone").code == "outcome_unknown"
+
+
 def read(cluster: Cluster) -> list[str] | None:
     with suppress(NotSent, *LOST), Client(cluster.urls()[0]) as client:
         answer = client.ask("GET", "/")

@@ -29,6 +29,7 @@ from outlive.files.entries import NOTHING
 from outlive.files.keyed_gate import IN_MEMORY, WRITES_JUDGED
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.replica.service import Service
+from outlive.types import ReplicaId
 
 EVENTS_MAX = int(Path("/proc/sys/fs/inotify/max_queued_events").read_text())
 PAUSE_SECONDS_MAX = 0.5
@@ -181,7 +182,8 @@ async def test_a_copy_whose_image_lacks_a_change_ends(trio: Trio) -> None:
         await trio.stop(broken)
 
 
-async def test_a_replica_that_a_disk_set_back_has_left_with_another_log_ends_and_stays_away(trio: Trio) -> None:
+async def give_two_logs(trio: Trio) -> tuple[ReplicaId, ReplicaId]:
+    """Have two replicas go on without writes that the third has. Return the third, and who missed them."""
     await trio.start()
     await trio.ask("POST", "before")
     first = trio.executing()
@@ -195,12 +197,33 @@ async def test_a_replica_that_a_disk_set_back_has_left_with_another_log_ends_and
     await trio.start(absent, set_back)
     for number in range(30):  # so many that the first one can't tell by their count that commits are missing
         await trio.ask("POST", f"kept {number}")
+    return first, absent
+
+
+async def test_a_replica_that_a_disk_set_back_has_left_with_another_log_ends_and_stays_away(trio: Trio) -> None:
+    first, _ = await give_two_logs(trio)
     await trio.start(first)
     await until(trio.lives[first].running.done)
     with pytest.raises(LogsDiffer, match="most replicas have another log than this one"):
         await trio.stop(first)
-    assert (trio.home / f"files{first}" / OUTVOTED).exists()
+    with pytest.raises(LogsDiffer, match="to start it all the same"):
+        await trio.start(first)
     await trio.ask("POST", "the others go on")
+
+
+async def test_two_replicas_with_different_logs_do_not_go_on_without_the_third(
+    trio: Trio, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, third = await give_two_logs(trio)
+    await trio.stop(third)
+    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 1.0)
+    await trio.start(first)
+    await until(lambda: any(life.running.done() for life in trio.lives.values()))
+    for me, life in [*trio.lives.items()]:
+        life.running.cancel()
+        (end,) = await asyncio.gather(trio.stop(me), return_exceptions=True)
+        assert end is None or "without it there is no majority" in str(end)
+    assert not [*trio.home.glob(f"*/{OUTVOTED}")], "either may have the same as the third"
 
 
 async def test_a_large_update_is_whole_though_its_pieces_get_lost_or_come_twice(

@@ -163,6 +163,6 @@ async def test_an_export_without_a_majority_fails_in_time(
     alone = trio.executing()
     await trio.stop(*trio.lives.keys() - {alone})
     monkeypatch.setattr(limits, "LEADERLESS_SECONDS_MAX", 0.2)
-    with pytest.raises(Misuse, match="no majority answers"):
+    with pytest.raises(Elsewhere, match="no majority answers"):
         await trio.lives[alone].copy.errands.take_out(tmp_path / "backup")
     assert not (tmp_path / "backup").exists()

@@ -148,11 +148,17 @@ def test_a_directory_is_refused_once_the_version_before_has_taken_writes(tmp_pat
     made(SnapshotStore(write(usual, 1) / "snapshots", cluster.cluster), 1, cluster=cluster.cluster)
     cluster = usual.admit(cluster, Version(["two"], {}))
     before.claim()
+    with pytest.raises(IdentityRefused, match="before-1 is running"):
+        usual.refuse_if_left_behind(cluster)
     before.release()
     usual.refuse_if_left_behind(cluster)  # somebody only looked at it
     write(before, 2)
     with pytest.raises(IdentityRefused, match="before-1 has taken writes since the deploy"):
         usual.refuse_if_left_behind(cluster)
+    (before.path / "cluster.json").write_text("damaged")
+    with pytest.raises(IdentityRefused, match=r"can't be read \(damaged.* move that elsewhere"):
+        usual.refuse_if_left_behind(cluster)
+    before.remember(msgspec.structs.replace(cluster, left_at=1))
     usual.refuse_if_left_behind(usual.cluster(1, "sync", "paxos", fresh=True))
 
 

@@ -14,7 +14,7 @@ import uvloop
 from tests.replica.parts import free_address, until
 from tests.replica.test_service import LISTEN, nothing
 
-from outlive.replica.listeners import Lives, listening
+from outlive.replica.listeners import Lives, listening, sockets_at
 from outlive.replica.place import Place
 from outlive.replica.processes import processes_of
 from outlive.replica.service import ChildService
@@ -61,6 +61,32 @@ async def test_a_process_that_becomes_another_program_has_ended() -> None:
         while not lives.any_dying():
             await asyncio.sleep(0.01)
     assert lives.ended.is_set()
+    process.kill()
+    await process.wait()
+
+
+MOVES = """
+import socket
+server = socket.create_server(("127.0.0.1", 0))
+print(server.getsockname()[1], flush=True)
+twin = input() or server.dup()
+print(server.close(), flush=True)
+print(input() or twin.close(), flush=True)
+input()
+"""
+
+
+async def test_a_socket_is_gone_only_with_its_last_descriptor() -> None:
+    process = await start(MOVES)
+    assert process.stdin is not None
+    assert process.stdout is not None
+    lives = Lives()
+    lives.add(process.pid)
+    lives.settle(sockets_at(int(await process.stdout.readline()), [process.pid]))
+    for gone in (False, True):
+        process.stdin.write(b"\n")
+        await process.stdout.readline()
+        assert lives.any_dying() == gone
     process.kill()
     await process.wait()
 

@@ -22,7 +22,7 @@ from tests.replica.parts import (
 from outlive import limits
 from outlive.errors import Misuse
 from outlive.replica.agreement import WrongAnswer
-from outlive.replica.answers import AnswerDigest, to_request
+from outlive.replica.answers import UNKNOWN, AnswerDigest, to_request
 from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.majority import Trouble
 from outlive.replica.notes import Resume, SetAside, Unrepeatable
@@ -146,8 +146,9 @@ async def test_a_contract_service_that_may_hold_what_was_set_aside_does_not_serv
         assert not contract.recovery.ready
 
 
+@pytest.mark.parametrize("excused", [False, True])
 async def test_a_contract_service_does_not_keep_what_it_answered_in_an_earlier_life_and_is_set_aside(
-    contract: Copy,
+    contract: Copy, excused: bool
 ) -> None:
     """It is not its last command, and the ledger knows all of them."""
     contract.tiny.answer = saves_its_index(contract, first=3)
@@ -160,7 +161,7 @@ async def test_a_contract_service_does_not_keep_what_it_answered_in_an_earlier_l
     agreement = contract.majority.agreement
     for index in (1, 2, 3):
         answer = AnswerDigest()(Outcome(200, b"", b"%d" % index))
-        agreement._ledger.put(index, to_request(command(index).request_id, answer))
+        agreement._ledger.put(index, UNKNOWN if excused else to_request(command(index).request_id, answer))
     agreement.recalled = agreement.agreed = 3
     contract.majority.rulings.tell(SetAside(2))
     contract.run()

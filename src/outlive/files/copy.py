@@ -9,8 +9,10 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from outlive import limits
 from outlive.addresses import split_address
 from outlive.durable import remove_tree
+from outlive.errors import LogsDiffer
 from outlive.files.catch_up import CatchUp, reach
 from outlive.files.door import Door
 from outlive.files.errands import Errands
@@ -111,11 +113,18 @@ class FilesCopy:
         mesh.subscribe(Channel.HISTORY, histories.on_message)
         return histories
 
+    async def _end_if_split(self) -> None:
+        """Both sides end, and try again: only a replica that is away can tell whose log most have."""
+        while not self.histories.is_split:
+            await asyncio.sleep(limits.ANSWERS_BEAT_SECONDS)
+        raise LogsDiffer("a replica has another log than this one, and without it there is no majority")
+
     async def run(self) -> None:
         """Execute the service when it is this replica's turn, and keep the image; ends by being cancelled."""
         parts = (self.mirror, self.executor, self.transfer, self._catch_up, self._comparison)
         tasks = [asyncio.create_task(part.run()) for part in parts]
-        tasks += map(asyncio.create_task, (self._first.check(), self.histories.run(self._history_channel)))
+        checks = self._first.check(), self.histories.run(self._history_channel), self._end_if_split()
+        tasks += map(asyncio.create_task, checks)
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
             for task in done:

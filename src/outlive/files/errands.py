@@ -20,7 +20,7 @@ from outlive.files.entries import NOTHING
 from outlive.files.executor import Executor
 from outlive.files.gate import Gate
 from outlive.files.mirror import Mirror, in_thread
-from outlive.files.outside import NOT_HERE, Replacement, copy_out, refuse_partial, refuse_taken
+from outlive.files.outside import NOT_HERE, Elsewhere, Replacement, copy_out, refuse_partial, refuse_taken
 from outlive.replica.service import ChildService
 from outlive.types import Index
 
@@ -56,7 +56,7 @@ class Errands:
                 await self._executor.barrier()
         except TimeoutError:
             what = "nothing shows that this replica has all that was answered: no majority answers, or it is far behind"
-            raise Misuse(what, "see `outlive status`; nothing was copied") from None
+            raise Elsewhere(what, "see `outlive status`; nothing was copied") from None
 
     async def replace(self, source: Path, before: Path) -> Index:
         """Have the files in `source` take the place of the service's, which go to `before`; return where that counted.

@@ -72,7 +72,8 @@ def _do(data_dir: Path | None, errand: Errand) -> int:
                 raise Misuse(answer.what, answer.hint)
             answers.append(answer)
         if time.monotonic() > until:
-            raise NOT_LEADER if _is_host(data_dir) else Misuse(answers[-1].what, answers[-1].hint)
+            takes_leader = _is_host(data_dir) and not isinstance(errand, Export)
+            raise NOT_LEADER if takes_leader else Misuse(answers[-1].what, answers[-1].hint)
         time.sleep(PAUSE_SECONDS)
 
 

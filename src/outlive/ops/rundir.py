@@ -27,7 +27,7 @@ from typing import IO
 import msgspec
 
 from outlive.durable import fsync_path, remove_tree, replace_file
-from outlive.errors import IdentityRefused, Misuse, NetworkRefused, StorageBroken
+from outlive.errors import Broken, IdentityRefused, Misuse, NetworkRefused, StorageBroken
 from outlive.ops.version import ALIKE_MAX, Stopped, Version, drop_place, most_alike, requests_at_stake
 from outlive.storage import Identity
 from outlive.storage.identity import STORE_NAME
@@ -66,7 +66,7 @@ class ClusterInfo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Which directory the replicas have the files of, as seen from the project, if they are replicated."""
     snapshots_doubted: bool = False
     """A restore, or a drill, failed in the last run."""
-    left_at: int = 0
+    left_at: int | None = None
     """In a `before-N`: the index of the last request when another version took over."""
 
 
@@ -151,16 +151,26 @@ class RunDirectory:
                 raise Misuse(what, f"add {way}, as before; --fresh drops the state")
 
     def refuse_if_left_behind(self, cluster: ClusterInfo) -> None:
-        """Raise IdentityRefused if a deploy was undone, and the old version has answered writes since."""
+        """Raise IdentityRefused if a deploy was undone, and the old version may have answered writes since."""
         for before in map(RunDirectory, filter(is_run_directory, sorted(self.path.glob("before-*")))):
-            known = before.known_cluster()
-            if known is None or known.cluster != cluster.cluster or before.is_held():
-                continue
-            if max(replica.last_request() for replica in before._stopped(known)) > known.left_at:
+            if why := before._went_on(cluster.cluster):
                 raise IdentityRefused(
-                    f"{before.path.name} has taken writes since the deploy, and they are missing here - {self.path}",
+                    f"{before.path.name} {why}: writes there are missing here - {self.path}",
                     f"go on with --data-dir {before.path}; or move that elsewhere, to go on without them",
                 )
+
+    def _went_on(self, cluster: str) -> str:
+        """Say why this `before-N` may hold more than when it was left; nothing if it does not."""
+        try:
+            known = self.known_cluster()
+            if known is None or known.cluster != cluster or known.left_at is None:
+                return ""
+            if self.is_held():
+                return "is running"
+            more = max(replica.last_request() for replica in self._stopped(known)) > known.left_at
+        except (Broken, OSError) as error:
+            return f"was run since the deploy, and can't be read ({getattr(error, 'what', error)})"
+        return "has taken writes since the deploy" if more else ""
 
     def keep_to_files(self, cluster: ClusterInfo, files: str) -> ClusterInfo:
         """The cluster, which replicates this directory, or requests if none. Raises Misuse if it did otherwise."""

@@ -147,7 +147,9 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     lacks = dict.fromkeys(filter(None, (row.get("may_lack") for row in rows)))
     lines = [f"the service may lack some of its snapshot, unless that is a migration: {why}" for why in lacks]
     failing = dict.fromkeys(filter(None, (row.get("may_be_lost") for row in rows)))
-    lines += [f"a write may be lost, if it had succeeded just before the power was cut: {what}" for what in failing]
+    lines += [
+        f"a write may be lost, if it had succeeded just before the replicas went down: {what}" for what in failing
+    ]
     if files := ", ".join(dict.fromkeys(file for row in rows for file in row.get("not_replicated", ()))):
         lines.append(f"the service writes files that are not replicated, and are lost with their machine: {files}")
     return lines

@@ -222,6 +222,10 @@ class Agreement:
         """Say whether this copy gave answers up to there that a start from a peer's snapshot would never compare."""
         return self.agreed < min(index, self._ledger.last)
 
+    def is_agreed_failure(self, index: Index) -> bool:
+        """Say whether a majority has refused a command, or failed at it."""
+        return index <= self.agreed and surely_failed(self._ledger.get(index))
+
     def said_503(self, index: Index) -> bool:
         """Say whether it is known that the answer to a command was 503."""
         return self._ledger.get(index) == SAID_503

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import glob
 import os
 from collections.abc import Collection, Iterable
 
@@ -101,17 +102,29 @@ class Lives:
     def settle(self, sockets: Iterable[str] = ()) -> None:
         """Take them as they are now: one that replaces itself by another program, or by its own anew, has ended.
 
-        So has one that closes any of these `sockets`: a server that is started again in a thread is as empty.
+        So have they once one of these `sockets` is closed: a server that is started again in a thread is as empty.
         """
-        self._sockets = {path: _target(path) for path in sockets}
+        self._sockets = {path: socket for path in sockets if (socket := _target(path)).startswith("socket:")}
         self._stacks = {pid: _stat(pid)[_STACK] for pid in self._descriptors}
 
     def any_dying(self) -> bool:
         """Say whether one has ended, or is just about to: its connections close before anybody hears of it."""
         replaced = any(_stat(pid)[_STACK] != stack for pid, stack in self._stacks.items())
-        if replaced or any(_target(path) != socket for path, socket in self._sockets.items()):
+        if replaced or self._has_lost_socket():
             self._end()
         return self.ended.is_set() or any(map(_is_dying, self._descriptors))
+
+    def _has_lost_socket(self) -> bool:
+        """Say whether none of them holds a socket any more. A launcher may close its own copy, and that is no end."""
+        for path, socket in [*self._sockets.items()]:
+            if _target(path) != socket:
+                del self._sockets[path]
+                descriptors = (one for pid in self._descriptors for one in glob.iglob(f"/proc/{pid}/fd/*"))
+                holder = next((one for one in descriptors if _target(one) == socket), None)
+                if holder is None:
+                    return True
+                self._sockets[holder] = socket
+        return False
 
     def close(self) -> None:
         """Watch no more."""

@@ -123,8 +123,8 @@ class Majority:
         """Told up to where snapshots may hold what is not the same everywhere, unless a drill has proven them."""
         self.last_sent: Callable[[], Index] = lambda: self.agreement.executed
         """Returns the last command that the service may have seen."""
-        self.may_be_lost = ""
-        """The last request that failed in a replay, and of which a power cut has erased what it was answered."""
+        self._doubted: Answered | None = None
+        """The last request that failed in a replay, while no ledger told what it was answered before."""
         self._me = me
         self._began_ms = now_ms()
         self.digest_of = AnswerDigest(options.noise, options.places)
@@ -187,10 +187,16 @@ class Majority:
             self.agreement.disregard(index)
             self.on_rebuild(Trouble(index, f"{outcome.status} soon after the start", transient=True))
             return
-        if in_doubt:
-            self.may_be_lost = f"command {index} ({request_line(command.head)}) has status {outcome.status} now"
-            log.warning("a request that fails now may have succeeded before a power cut", what=self.may_be_lost)
+        if in_doubt and not self.agreement.differs:
+            self._doubted = Answered(index, command, outcome)
+            log.warning("a request that fails now may have succeeded before", what=_failure(self._doubted))
         self.agreement.record(index, answer, more=more)
+
+    @property
+    def may_be_lost(self) -> str:
+        """Name the last request that most copies fail now, and that may have succeeded before they forgot about it."""
+        doubted = self._doubted
+        return _failure(doubted) if doubted and self.agreement.is_agreed_failure(doubted.at) else ""
 
     def _may_have_succeeded(self, index: Index, command: Command) -> bool:
         """Say whether an earlier life may have answered a command, and no ledger tells how."""
@@ -301,7 +307,9 @@ class Majority:
         answered, ruling = self.answered(index), self.rulings.of(index)
         if answered is not None and answered.command.method and ruling is not None and ruling.blamed == index:
             self.undoing = letter(index, answered.command, ruling.cause, ruling.differing)
-        if self.agreement.keeps_each_answer and self.agreement.has_answer(index):
+        agreement = self.agreement
+        is_news = index <= agreement.recalled < self.ahead.known  # its answer may be one that nobody is held to
+        if agreement.keeps_each_answer and (is_news or agreement.has_answer(index)):
             self.differs_since(index)  # an earlier life may have executed it, and such a service has kept that
         self._begin_again(index, SET_ASIDE)
 
@@ -317,6 +325,10 @@ class Majority:
             # What this copy says from now on rests on it. What it said before is known, and compared by itself.
             self.agreement.disregard(self.agreement.executed)
             self.on_rebuild(Trouble(index, why))
+
+
+def _failure(answered: Answered) -> str:
+    return f"command {answered.at} ({request_line(answered.command.head)}) has status {answered.outcome.status} now"
 
 
 def _parted(index: Index) -> StorageBroken:

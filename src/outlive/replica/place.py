@@ -54,7 +54,8 @@ def _files(directory: Path) -> dict[str, tuple[int, ...]]:
     """Return by name the kind and rights of all that is in there; but for directories, size and time of change too."""
     found: dict[str, tuple[int, ...]] = {}
     for parent, directories, names in os.walk(directory):
-        directories[:] = [name for name in directories if not CACHE.fullmatch(name)]
+        nodes = ".cache" if parent.endswith("/node_modules") else None  # where Babel and its like keep theirs
+        directories[:] = [name for name in directories if not (CACHE.fullmatch(name) or name == nodes)]
         for path in (Path(parent, name) for name in (*directories, *names)):
             status = path.lstat()
             contents = () if stat.S_ISDIR(status.st_mode) else (status.st_size, status.st_mtime_ns)
