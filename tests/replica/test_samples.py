@@ -56,6 +56,19 @@ async def test_only_steady_answers_become_samples(pages: Pages) -> None:
     assert not any("accept-encoding" in request.fields for request in pages.got)
 
 
+async def test_a_read_of_an_earlier_version_is_not_sent_once_it_is_ordered(pages: Pages, tmp_path: Path) -> None:
+    before, snapshot = Samples(pages.address), made(SnapshotStore(tmp_path, CLUSTER), 1)
+    before.note(get("/stock?take=1"))
+    snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=await asyncio.to_thread(before.take, 1))
+    assert snapshot.manifest.samples
+    pages.got.clear()
+    now = Samples(pages.address, is_read=lambda target: not target.startswith(b"/stock"))
+    now.hear(sample.head for sample in snapshot.manifest.samples)
+    assert await asyncio.to_thread(now.differing, snapshot) is None
+    assert await asyncio.to_thread(now.take, 2) == ()
+    assert not pages.got
+
+
 @pytest.mark.parametrize(
     ("body", "status", "differs"),
     [

@@ -212,7 +212,6 @@ def shares(config: SidecarConfig, descriptors: int) -> Shares:
 
 def front(config: SidecarConfig, desk: AnswerDesk, share: Shares) -> HttpServer:
     """The front door."""
-    routes = [Route(route.path, Mode(route.mode), tuple(route.methods), route.key_required) for route in config.routes]
     options = FrontOptions(
         pseudonym=f"outlive-r{config.replica}".encode(),
         request_seconds=config.request_seconds,
@@ -222,7 +221,7 @@ def front(config: SidecarConfig, desk: AnswerDesk, share: Shares) -> HttpServer:
     )
     http = config.http
     return HttpServer(
-        Front(desk, RoutePolicy(routes), options, asyncio.get_running_loop().time),
+        Front(desk, _policy(config), options, asyncio.get_running_loop().time),
         ServerOptions(
             deadlines=Deadlines(
                 head_seconds_max=http.head_seconds_max,
@@ -285,10 +284,21 @@ def saving(config: SidecarConfig) -> Saving | None:
     schedule = Schedule(ReplicaId(config.replica), config.snapshot.entries, config.snapshot.bytes)
     store = SnapshotStore(Path(config.data_dir) / "snapshots", config.cluster)
     stage = drill.stage(config, "read-back")  # one of its own, for a copy may restart during a drill
-    samples = Samples(config.app.address, config.snapshot.ignore)
     misread = KeptMisread(Path(config.data_dir) / "misread.json", config.version, config.snapshot.ignore)
-    read_back = None if stage is None else ReadBack(state, samples, stage, config.version, misread)
+    read_back = None if stage is None else ReadBack(state, samples(config), stage, config.version, misread)
     return Saving(store, state, schedule, drill.stage(config, "drill"), read_back)
+
+
+def samples(config: SidecarConfig) -> Samples:
+    """Sample reads of the service, by the routes that it has now."""
+    policy, reads = _policy(config), (Mode.READ, Mode.STALE)
+    return Samples(
+        config.app.address, config.snapshot.ignore, lambda target: policy.match(b"GET", target).mode in reads
+    )
+
+
+def _policy(config: SidecarConfig) -> RoutePolicy:
+    return RoutePolicy([Route(one.path, Mode(one.mode), tuple(one.methods), one.key_required) for one in config.routes])
 
 
 def _front_url(address: str) -> str:

@@ -49,6 +49,7 @@ async def _carried_out(config: SidecarConfig, work: Path) -> DrillReport:
     service = compose.service(config, presumed_fresh=False)
     address, depth, ignored = config.app.address, config.app.pipeline, config.snapshot.ignore
     stand_in = StandIn(work, service, driver, address, compose.http_limits(config), config.state, depth, ignored)
+    stand_in.samples = compose.samples(config)
     given = SnapshotStore(work, config.cluster).held
     if back := SnapshotStore(work / GIVEN_BACK, config.cluster).held:
         lost = stand_in.between(given[0], back[0])

@@ -15,7 +15,7 @@ import json
 import re
 import socket
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from outlive import limits
 from outlive.addresses import split_address
@@ -33,11 +33,17 @@ _ENCODINGS = re.compile(rb"^accept-encoding:.*\n", re.IGNORECASE | re.MULTILINE)
 
 
 class Samples:
-    """Sample reads of the service at `address`, but for those that a pattern in `ignored` names."""
+    """Sample reads of the service at `address`, but for those that a pattern in `ignored` names.
 
-    def __init__(self, address: str, ignored: Sequence[str] = ()) -> None:
+    `is_read` says whether a GET of a target changes nothing. One that did not in an earlier version may do so now.
+    """
+
+    def __init__(
+        self, address: str, ignored: Sequence[str] = (), is_read: Callable[[bytes], bool] = lambda target: True
+    ) -> None:
         self._address = split_address(address)
         self._ignored = ignored
+        self._is_read = is_read
         self._recent: dict[bytes, bytes] = {}
         """Heads by their request line, the newest last."""
         self._untold: dict[bytes, bytes] = {}
@@ -62,7 +68,7 @@ class Samples:
         """Return the reads that the service, which rests at `index`, answers the same twice. Blocks."""
         samples, until = [], time.monotonic() + limits.SAMPLING_SECONDS_MAX
         for line, head in reversed((self._recent | self._untold).items()):
-            if self._is_ignored(_place(head)) or time.monotonic() > until:
+            if not self._may_ask(head) or time.monotonic() > until:
                 continue
             request = read_bytes(head, index, b"")
             status, digest = self._ask(request, limits.SAMPLE_SECONDS_MAX)
@@ -75,7 +81,7 @@ class Samples:
     def differing(self, snapshot: Snapshot) -> Difference | None:
         """Return the first of a snapshot's reads that the service now gives another answer to. Blocks."""
         for head, expected in snapshot.manifest.samples:
-            if self._is_ignored(_place(head)):
+            if not self._may_ask(head):
                 continue
             status, digest = self._ask(read_bytes(head, snapshot.index, b""), limits.STATE_SILENCE_SECONDS_MAX)
             if status not in _TURNED_AWAY and (status, digest) != (200, expected):
@@ -84,6 +90,9 @@ class Samples:
                 if not self._is_ignored(place):
                     return place
         return None
+
+    def _may_ask(self, head: bytes) -> bool:
+        return self._is_read(head.split(b" ", 2)[1]) and not self._is_ignored(_place(head))
 
     def _is_ignored(self, place: Difference) -> bool:
         return any(map(place.is_within, self._ignored))
