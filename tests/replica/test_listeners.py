@@ -153,3 +153,27 @@ async def test_a_server_that_is_started_again_within_its_process_has_ended(tmp_p
         assert process.status() != psutil.STATUS_ZOMBIE
     finally:
         await service.close()
+
+
+ON_DEMAND = """
+import http.server, os, signal, time
+server = http.server.HTTPServer(("127.0.0.1", int(os.environ["PORT"])), http.server.BaseHTTPRequestHandler)
+signal.signal(signal.SIGUSR1, lambda *_: os.fork() or (time.sleep(2), os._exit(0)))
+os.fork() or server.serve_forever()
+while True:
+    signal.pause()
+"""
+"""A master with a router, as uWSGI's. At a signal it starts a worker, which ends when it has been idle for a while."""
+
+
+async def test_the_end_of_a_worker_that_came_later_is_the_end_of_the_service(tmp_path: Path) -> None:
+    address, command = free_address(), [sys.executable, "-c", ON_DEMAND]
+    variables = {"PORT": address.rpartition(":")[2]}
+    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
+    try:
+        await service.start_fresh()
+        psutil.Process(service.pid).send_signal(signal.SIGUSR1)
+        async with asyncio.timeout(20):
+            await service.wait_ended()
+    finally:
+        await service.close()

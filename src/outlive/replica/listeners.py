@@ -64,11 +64,16 @@ def has_late_sibling(servers: Collection[int], since: float) -> bool:
 
     In a graceful reload the new worker, which is empty, answers while the old one still lives.
     """
+    return any(_started_at(pid) > since for pid in siblings(servers))
+
+
+def siblings(servers: Collection[int]) -> list[int]:
+    """Return the other workers of a server that forks them. Blocks."""
     with contextlib.suppress(psutil.Error):  # one has ended, which `Lives` tells
         masters = {psutil.Process(pid).ppid() for pid in servers} & {*servers}
         children = [child for pid in masters for child in psutil.Process(pid).children() if child.pid not in servers]
-        return bool(listening(child.pid for child in children if _started_at(child.pid) > since))
-    return False
+        return [*listening(child.pid for child in children)]
+    return []
 
 
 def _started_at(pid: int) -> float:

@@ -28,7 +28,15 @@ from outlive import limits
 from outlive.addresses import Address, join_address, split_address
 from outlive.errors import Misuse, NetworkRefused
 from outlive.replica.heartbeat import LOOK_SECONDS, lack, listens
-from outlive.replica.listeners import UNSEEN, Lives, has_late_sibling, has_several_workers, listening, sockets_at
+from outlive.replica.listeners import (
+    UNSEEN,
+    Lives,
+    has_late_sibling,
+    has_several_workers,
+    listening,
+    siblings,
+    sockets_at,
+)
 from outlive.replica.place import Place
 from outlive.replica.processes import MARK, Processes
 
@@ -38,6 +46,8 @@ NOT_UP = "service does not come up"
 ONE_WORKER = "if its state is in memory, run just one: each has its own, so reads miss writes"
 TELL_PORT = "have it read HOST and PORT, or give it {port} in its command"
 STRANGER = "somebody else listens on its port"
+LATE_WORKER_SECONDS = 0.25
+"""How often a service is looked at for workers that it has started since it came up."""
 Prepare = Callable[[], Awaitable[None]]
 """Puts the service's directory in order while nothing of the service runs."""
 
@@ -187,8 +197,20 @@ class ChildService:
 
     async def wait_ended(self) -> None:
         """Return once the process has died, or another that held the service's socket."""
-        if self._process is not None:
-            await self._lives.ended.wait()
+        lives, seen = self._lives, set[int]()
+        while self._process is not None and not lives.ended.is_set():
+            if self._in_memory and (now := {*self._processes.started()}) != seen:
+                seen = now
+                await self._watch_late_workers(lives)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(LATE_WORKER_SECONDS):
+                    await lives.ended.wait()
+
+    async def _watch_late_workers(self, lives: Lives) -> None:
+        """Some servers start their worker only for the first request. It holds the state from then on."""
+        for pid in await asyncio.to_thread(siblings, self._servers):
+            if lives is self._lives and self._process is not None and not lives.ended.is_set():
+                lives.add(pid)
 
     async def end(self) -> None:
         """Kill all that belongs to it, and reap the child."""
