@@ -197,6 +197,9 @@ async def give_two_logs(trio: Trio) -> tuple[ReplicaId, ReplicaId]:
     await trio.start(absent, set_back)
     for number in range(30):  # so many that the first one can't tell by their count that commits are missing
         await trio.ask("POST", f"kept {number}")
+    await trio.stop(set_back)  # it tells that count as it was at its start
+    await trio.start(set_back)
+    await trio.ask("POST", "kept", Idempotency_Key="again")
     return first, absent
 
 

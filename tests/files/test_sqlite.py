@@ -123,8 +123,11 @@ def test_the_image_holds_what_was_committed(seed: int, make: Make, tmp_path: Pat
 
 
 @pytest.mark.parametrize("seen", [True, False])
+@pytest.mark.parametrize("checked", [True, False])
 @pytest.mark.usefixtures("in_this_process")
-def test_frames_committed_without_salts_reach_the_database(seen: bool, make: Make, tmp_path: Path) -> None:
+def test_frames_committed_without_salts_reach_the_database(
+    seen: bool, checked: bool, make: Make, tmp_path: Path
+) -> None:
     """Some releases of SQLite write those after a large savepoint was rolled back. Checkpoints take them as others."""
     pair, draw = make(), random.Random(1)
     with contextlib.closing(sqlite3.connect(pair.root / "notes.db", isolation_level=None)) as database:
@@ -140,6 +143,9 @@ def test_frames_committed_without_salts_reach_the_database(seen: bool, make: Mak
             if seen:
                 pair.look()
             database.execute(step).fetchall()
+            if checked and "checkpoint" in step:  # a fail-over may come before the log begins anew
+                pair.look()
+                assert (pair.image.files / "notes.db").read_bytes() == (pair.root / "notes.db").read_bytes()
         pair.look()
         assert dump(pair.image.files, tmp_path / "one") == [*database.iterdump()]
 
@@ -327,16 +333,19 @@ def test_an_older_log_that_is_written_as_a_plain_file_replaces_the_newer(make: M
         assert (pair.image.files / "notes.db-wal").read_bytes() == version
 
 
-def test_a_stored_database_with_its_log_is_a_plain_file_while_no_sqlite_has_it(make: Make, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("written", "mode"), [("notes.db", "wb"), ("notes.db-wal", "ab")])
+def test_a_stored_database_with_its_log_is_a_plain_file_while_no_sqlite_has_it(
+    make: Make, tmp_path: Path, written: str, mode: str
+) -> None:
     pair = make()
     with contextlib.closing(with_notes(tmp_path / "notes.db")):
         for name in ("notes.db", "notes.db-wal"):
             shutil.copy(tmp_path / name, pair.root)
     pair.look()
-    with (pair.root / "notes.db").open("wb", buffering=0) as file:
+    with (pair.root / written).open(mode, buffering=0) as file:
         file.write(b"a new upload")
         pair.look()
-        assert (pair.image.files / "notes.db").read_bytes() == b"a new upload"
+        assert (pair.image.files / written).read_bytes() == (pair.root / written).read_bytes()
 
 
 VISITS = """

@@ -48,6 +48,22 @@ def test_a_mapping_that_comes_and_goes_between_two_looks_is_found(make: Make) ->
     assert not pair.capture.unreported.open
 
 
+def test_a_mapping_may_replace_one_of_the_same_size_whose_file_was_deleted(make: Make) -> None:
+    """So segments are rotated. Only the first write to a page moves the time of its file."""
+    pair = make(old_note)
+    (pair.root / "old").write_text("one")
+    with (pair.root / "note").open("r+b") as new:
+        with (pair.root / "old").open("r+b") as old, mmap.mmap(old.fileno(), 0):
+            pair.look()
+            (pair.root / "old").unlink()
+            for _ in range(2):
+                pair.look()
+        with mmap.mmap(new.fileno(), 0) as memory:
+            for text in (b"two", b"six"):
+                memory[:] = text
+                assert_found(pair)
+
+
 def test_lmdb_may_write_through_its_mapping(make: Make) -> None:
     pair = make()
     with lmdb.open(str(pair.root / "database"), writemap=True, map_size=1 << 20) as database:

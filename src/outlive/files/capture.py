@@ -341,10 +341,10 @@ class Capture:
                 continue
             # Whoever has closed the database may not have been SQLite, and may have written past the log.
             in_doubt = any(changed.get(path) for path in pair) or log.removesuffix(LOG) in closed
-            # Each of SQLite's connections closes the log, and may write the database: that counts only if none is left.
-            touched = log in closed or log.removesuffix(LOG) in changed
-            in_doubt = in_doubt or (touched and not follower.is_in_use())
-            news = None if in_doubt else follower.look()
+            # While no SQLite has them open, they are files like any other.
+            news = None if in_doubt or not follower.is_in_use() else follower.look()
+            if follower.is_unsound and log.removesuffix(LOG) in changed:
+                news = None
             if news is None:
                 self._logs.pop(log).close()
                 changed |= {path: changed.get(path, False) for path in pair}

@@ -87,6 +87,8 @@ class WalFollower:
         self._rest = [] if self._is_long(header, self._committed) else self._frames()
         """Frames that were told of the place after that."""
         self._last = self._last_committed()
+        self.is_unsound = self._lacks_salts(HEADER.size)
+        """SQLite can't recover all that this log has committed: only the database has that, after a checkpoint."""
 
     def close(self) -> None:
         """Let go of the log."""
@@ -127,6 +129,11 @@ class WalFollower:
         frame = os.pread(self._log, size, self._committed - size)
         return frame if len(frame) == size and self._header.owns(frame, committed=True) else None
 
+    def _lacks_salts(self, start: int) -> bool:
+        """Say whether a committed frame from `start` on does."""
+        heads = (os.pread(self._log, FRAME.size, at) for at in range(start, self._committed, self._header.frame_bytes))
+        return not all(self._header.owns(head, committed=False) for head in heads)
+
     def _is_long(self, header: _Header, start: int) -> bool:
         """Say whether more frames follow `start` than may be held in memory."""
         far = start + limits.UNSHIPPED_BYTES_MAX // header.frame_bytes * header.frame_bytes
@@ -134,7 +141,7 @@ class WalFollower:
 
     def _begin(self, header: _Header) -> list[Change]:
         """Follow the log from its header on; return all that it holds."""
-        self._header, self._committed, self._rest = header, HEADER.size, []
+        self._header, self._committed, self._rest, self.is_unsound = header, HEADER.size, [], False
         return [Write(self._database + LOG, 0, os.pread(self._log, HEADER.size, 0)), *self._news()]
 
     def _news(self) -> list[Change]:
@@ -145,6 +152,7 @@ class WalFollower:
             known += 1
         final = min(len(found), max(0, self._count_committed() - (at - HEADER.size) // size))
         self._committed += final * size
+        self.is_unsound = self.is_unsound or self._lacks_salts(at)
         self._rest, self._last = found[final:], self._last_committed()
         return [Write(self._database + LOG, at + known * size, b"".join(found[known:]))] if found[known:] else []
 

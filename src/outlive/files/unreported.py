@@ -25,17 +25,21 @@ class Unreported:
         """Files that may be open for writing. `find_open` corrects it now and then."""
         self._plain: dict[int, int] = {}
         """Processes that had none of our files mapped, and their `mapped_pages` at that time."""
+        self._mappers: set[int] = set()
+        """Processes that have had one mapped. They are never skipped: the next may have the same size."""
 
     def mapped(self) -> set[Path]:
         """Return the files that are mapped for writing. That is slow, so unchanged processes are skipped."""
         found: set[Path] = set()
-        before, self._plain = self._plain, {}
-        for pid in self._pids():
+        before, self._plain, pids = self._plain, {}, {*self._pids()}
+        self._mappers &= pids
+        for pid in pids:
             pages = mapped_pages(pid)
             shared = set() if pages == before.get(pid) else mappings(pid)
             if shared and self._ours(name for name, _ in shared):  # a read-only one can turn writable at the same size
                 found |= self._ours(name for name, writable in shared if writable)
-            else:
+                self._mappers.add(pid)
+            elif pid not in self._mappers:
                 self._plain[pid] = pages
         return found
 
