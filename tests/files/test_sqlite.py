@@ -150,6 +150,7 @@ def test_frames_committed_without_salts_reach_the_database(
         assert dump(pair.image.files, tmp_path / "one") == [*database.iterdump()]
 
 
+@pytest.mark.usefixtures("in_this_process")
 def test_what_a_rollback_has_left_in_the_log_is_not_sent_with_each_commit(make: Make) -> None:
     """Those frames have no salts either."""
     pair, draw = make(), random.Random(1)
@@ -233,6 +234,7 @@ def test_a_row_costs_the_same_in_a_large_database(make: Make, locking: str) -> N
             assert cost("INSERT INTO notes VALUES ('the log begins anew')") < 20_000
 
 
+@pytest.mark.usefixtures("in_this_process")
 def test_a_frame_whose_page_is_still_to_come_is_not_committed(make: Make, tmp_path: Path) -> None:
     """SQLite writes a frame's header first. Where the log has begun anew, an old page lies behind it."""
     names, states = ("notes.db", "notes.db-wal", "notes.db-shm"), []
@@ -296,6 +298,7 @@ def with_notes(database: Path) -> sqlite3.Connection:
 
 
 @pytest.mark.parametrize("preallocated", [False, True])
+@pytest.mark.usefixtures("in_this_process")
 def test_a_log_that_is_unpacked_after_its_index_arrives_whole(preallocated: bool, make: Make, tmp_path: Path) -> None:
     pair = make()
     with contextlib.closing(with_notes(tmp_path / "notes.db")) as backup:

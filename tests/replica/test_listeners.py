@@ -171,9 +171,12 @@ async def test_the_end_of_a_worker_that_came_later_is_the_end_of_the_service(tmp
     variables = {"PORT": address.rpartition(":")[2]}
     service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
     try:
+        service.watches_late_workers = True
         await service.start_fresh()
-        psutil.Process(service.pid).send_signal(signal.SIGUSR1)
+        master = psutil.Process(service.pid)
+        master.send_signal(signal.SIGUSR1)
         async with asyncio.timeout(20):
             await service.wait_ended()
+        assert [child.status() for child in master.children()].count(psutil.STATUS_ZOMBIE) == 1, "and no sooner"
     finally:
         await service.close()

@@ -62,6 +62,15 @@ def test_what_the_service_changed_is_known(tmp_path: Path, project: Path) -> Non
     assert Place(state_dir=tmp_path).strays() == []
 
 
+def test_the_cache_among_the_links_to_nodes_libraries_is_no_state(tmp_path: Path, project: Path) -> None:
+    (project / "node_modules").mkdir()
+    place = Place(tmp_path / "place", project)
+    place.prepare()
+    for name in ("node_modules/.cache", ".cache"):
+        (tmp_path / "place" / name).mkdir()
+    assert place.strays() == [".cache"]
+
+
 def test_so_are_directories_links_to_them_and_rights(tmp_path: Path, project: Path) -> None:
     place = Place(tmp_path / "place", project)
     place.prepare()

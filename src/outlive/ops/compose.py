@@ -262,8 +262,10 @@ def copy(
     if kept is None and not order.base.slot:
         retire(Path(config.data_dir) / "snapshots")
     made = Copy(order, mesh, process, options, kept, world, observe)
-    if made.checkpoints and config.state == "volatile" and isinstance(process, ChildService):
-        made.checkpoints.has_new_worker = process.has_new_worker
+    if config.state == "volatile" and isinstance(process, ChildService):
+        process.watches_late_workers = True
+        if made.checkpoints:
+            made.checkpoints.has_new_worker = process.has_new_worker
     return made
 
 

@@ -67,13 +67,13 @@ def has_late_sibling(servers: Collection[int], since: float) -> bool:
     return any(_started_at(pid) > since for pid in siblings(servers))
 
 
-def siblings(servers: Collection[int]) -> list[int]:
-    """Return the other workers of a server that forks them. Blocks."""
+def siblings(servers: Collection[int]) -> dict[int, set[Address]]:
+    """Return the other workers of a server that forks them, and where they listen. Blocks."""
     with contextlib.suppress(psutil.Error):  # one has ended, which `Lives` tells
         masters = {psutil.Process(pid).ppid() for pid in servers} & {*servers}
         children = [child for pid in masters for child in psutil.Process(pid).children() if child.pid not in servers]
-        return [*listening(child.pid for child in children)]
-    return []
+        return listening(child.pid for child in children)
+    return {}
 
 
 def _started_at(pid: int) -> float:

@@ -123,8 +123,8 @@ class Majority:
         """Told up to where snapshots may hold what is not the same everywhere, unless a drill has proven them."""
         self.last_sent: Callable[[], Index] = lambda: self.agreement.executed
         """Returns the last command that the service may have seen."""
-        self._doubted: Answered | None = None
-        """The last request that failed in a replay, while no ledger told what it was answered before."""
+        self._doubted: deque[Answered] = deque(maxlen=limits.LETTERS_MAX)
+        """Requests that failed in a replay, while no ledger told what they were answered before."""
         self._me = me
         self._began_ms = now_ms()
         self.digest_of = AnswerDigest(options.noise, options.places)
@@ -188,15 +188,14 @@ class Majority:
             self.on_rebuild(Trouble(index, f"{outcome.status} soon after the start", transient=True))
             return
         if in_doubt and not self.agreement.differs:
-            self._doubted = Answered(index, command, outcome)
-            log.warning("a request that fails now may have succeeded before", what=_failure(self._doubted))
+            self._doubted.append(Answered(index, command, outcome))
+            log.warning("a request that fails now may have succeeded before", what=_failure(self._doubted[-1]))
         self.agreement.record(index, answer, more=more)
 
     @property
     def may_be_lost(self) -> str:
         """Name the last request that most copies fail now, and that may have succeeded before they forgot about it."""
-        doubted = self._doubted
-        return _failure(doubted) if doubted and self.agreement.is_agreed_failure(doubted.at) else ""
+        return next((_failure(one) for one in reversed(self._doubted) if self.agreement.is_agreed_failure(one.at)), "")
 
     def _may_have_succeeded(self, index: Index, command: Command) -> bool:
         """Say whether an earlier life may have answered a command, and no ledger tells how."""

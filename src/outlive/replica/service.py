@@ -115,6 +115,8 @@ class ChildService:
         self.pid: int | None = None
         self.restarts = 0
         self.restart_wanted = False
+        self.watches_late_workers = False
+        """Some servers start their worker only for the first request, and it holds the state from then on."""
         self._started_at: float | None = None
         self._backoff = limits.BACKOFF_SECONDS_MIN
         self._command = command
@@ -199,18 +201,21 @@ class ChildService:
         """Return once the process has died, or another that held the service's socket."""
         lives, seen = self._lives, set[int]()
         while self._process is not None and not lives.ended.is_set():
-            if self._in_memory and (now := {*self._processes.started()}) != seen:
-                seen = now
-                await self._watch_late_workers(lives)
+            if self.watches_late_workers:
+                with contextlib.suppress(OSError):  # descriptors may have run out: the next look tries again
+                    seen = await self._watch_late_workers(lives, seen)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LATE_WORKER_SECONDS):
                     await lives.ended.wait()
 
-    async def _watch_late_workers(self, lives: Lives) -> None:
-        """Some servers start their worker only for the first request. It holds the state from then on."""
-        for pid in await asyncio.to_thread(siblings, self._servers):
-            if lives is self._lives and self._process is not None and not lives.ended.is_set():
+    async def _watch_late_workers(self, lives: Lives, seen: set[int]) -> set[int]:
+        """Look for workers if there are other processes than those `seen`, and return those that there are."""
+        now = {*self._processes.started()}
+        workers = await asyncio.to_thread(siblings, self._servers) if now != seen else {}
+        if lives is self._lives and self._process is not None and not lives.ended.is_set():
+            for pid in (pid for pid, places in workers.items() if UNSEEN not in places):  # it may be any helper
                 lives.add(pid)
+        return now
 
     async def end(self) -> None:
         """Kill all that belongs to it, and reap the child."""
