@@ -567,6 +567,7 @@ async def test_a_full_disk_takes_little_more_and_then_nothing_until_there_is_roo
     assert await follower.barrier() == follower.read[-1].point, "reads go on"
     assert leader.ordering.propose(batch("c" * limits.ROOM_BYTES))
     await until(lambda: len(leader.names()) == 3 and follower.ordering.dropped_messages)
+    await until(lambda: not follower.ordering._unstored)  # the last that it took may still be on its way to the disk
     commits = disks[follower.me].commits
     assert leader.ordering.propose(batch("d"))
     dropped = follower.ordering.dropped_messages
