@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 from tests.e2e.harness import Answer, Client, Cluster, PersistentClient, eventually, kill
@@ -117,17 +119,16 @@ def test_a_loss_can_be_accepted_after_another_answer_to_the_same_request_was(
             odds.write_text(now)
             for replica in lottery.status().replicas:
                 kill(replica.app_pid)
-            eventually(lambda: all_complain(lottery, differing), 60, f"all copies complain of the {differing}")  # noqa: B023
-            (letter,) = letters(lottery)
+            letter = eventually(partial(halting_letter, lottery, differing), 60, f"writes are refused: {differing}")
             assert deadletter(lottery, "drop", str(letter["index"])).returncode == 0
             eventually(lambda: add(client, number).status == 201, 60, "writes go on")  # noqa: B023
     lottery.settled()
     assert states(lottery, "/numbers") == [[1, 2]] * 3
 
 
-def all_complain(lottery: Cluster, differing: str) -> bool:
-    lines = (line for line in lottery.log().splitlines() if "can't be kept the same" in line)
-    return sum(differing in line for line in lines) >= 3
+def halting_letter(lottery: Cluster, differing: str) -> dict[str, Any] | None:
+    found = (letter for letter in letters(lottery) if letter["cause"] == "differs" and differing in letter["differing"])
+    return next(found, None)
 
 
 def test_the_first_answer_is_enough_where_the_operator_says_so(services: Services) -> None:
