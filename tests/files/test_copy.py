@@ -182,6 +182,11 @@ async def test_a_copy_whose_image_lacks_a_change_ends(trio: Trio) -> None:
         await trio.stop(broken)
 
 
+async def write(trio: Trio, text: str) -> None:
+    answer = await trio.ask("POST", text)
+    assert isinstance(answer, str), f"the id of a note, and no refusal: {answer}"
+
+
 async def give_two_logs(trio: Trio) -> tuple[ReplicaId, ReplicaId]:
     """Have two replicas go on without writes that the third has. Return the third, and who missed them."""
     await trio.start()
@@ -191,12 +196,12 @@ async def give_two_logs(trio: Trio) -> tuple[ReplicaId, ReplicaId]:
     backup = trio.back_up(set_back)
     await trio.stop(absent)
     for number in range(5):
-        await trio.ask("POST", f"lost {number}")
+        await write(trio, f"lost {number}")
     await trio.stop()
     trio.put_back(backup)
     await trio.start(absent, set_back)
     for number in range(30):  # so many that the first one can't tell by their count that commits are missing
-        await trio.ask("POST", f"kept {number}")
+        await write(trio, f"kept {number}")
     await trio.stop(set_back)  # it tells that count as it was at its start
     await trio.start(set_back)
     await trio.ask("POST", "kept", Idempotency_Key="again")
@@ -211,7 +216,7 @@ async def test_a_replica_that_a_disk_set_back_has_left_with_another_log_ends_and
         await trio.stop(first)
     with pytest.raises(LogsDiffer, match="to start it all the same"):
         await trio.start(first)
-    await trio.ask("POST", "the others go on")
+    await write(trio, "the others go on")
 
 
 async def test_two_replicas_with_different_logs_do_not_go_on_without_the_third(

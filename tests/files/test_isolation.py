@@ -27,7 +27,7 @@ async def test_a_held_write_gets_504_a_new_one_503_and_no_key_stays_in_flight(
     trio.lives[alone] = life._replace(address=split_address(await front.listen(f"127.0.0.1:{free_port()}")))
     missed, gate = asyncio.Event(), life.copy.executor.gate
     assert isinstance(gate, KeyedGate)
-    isolation = Isolation(lambda: not missed.is_set(), front.give_up)
+    isolation = Isolation(lambda: not missed.is_set(), front.stop_waiting)
     life.copy.is_isolated = lambda: isolation.lasts
     watching = asyncio.create_task(isolation.run())
     try:

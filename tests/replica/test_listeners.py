@@ -156,14 +156,14 @@ async def test_a_server_that_is_started_again_within_its_process_has_ended(tmp_p
 
 
 ON_DEMAND = """
-import http.server, os, signal, time
+import http.server, os, signal
 server = http.server.HTTPServer(("127.0.0.1", int(os.environ["PORT"])), http.server.BaseHTTPRequestHandler)
-signal.signal(signal.SIGUSR1, lambda *_: os.fork() or (time.sleep(2), os._exit(0)))
+signal.signal(signal.SIGUSR1, lambda *_: os.fork())
 os.fork() or server.serve_forever()
 while True:
     signal.pause()
 """
-"""A master with a router, as uWSGI's. At a signal it starts a worker, which ends when it has been idle for a while."""
+"""A master with a router, as uWSGI's. At a signal it starts a worker."""
 
 
 async def test_the_end_of_a_worker_that_came_later_is_the_end_of_the_service(tmp_path: Path) -> None:
@@ -174,9 +174,14 @@ async def test_the_end_of_a_worker_that_came_later_is_the_end_of_the_service(tmp
         service.watches_late_workers = True
         await service.start_fresh()
         master = psutil.Process(service.pid)
+        before, ending = master.children(), asyncio.create_task(service.wait_ended())
         master.send_signal(signal.SIGUSR1)
-        async with asyncio.timeout(20):
-            await service.wait_ended()
-        assert [child.status() for child in master.children()].count(psutil.STATUS_ZOMBIE) == 1, "and no sooner"
+        await until(lambda: len(master.children()) > len(before))
+        (worker,) = {*master.children()} - {*before}
+        await until(lambda: worker.pid in service._lives._descriptors)
+        assert not ending.done(), "a worker that comes is no end"
+        worker.kill()
+        await until(ending.done)
+        assert [child.status() for child in master.children()].count(psutil.STATUS_ZOMBIE) == 1
     finally:
         await service.close()

@@ -222,13 +222,18 @@ async def contract(tmp_path: Path) -> AsyncIterator[Copy]:
     await copy.close()
 
 
-async def test_a_contract_service_that_is_far_enough_needs_no_restore(contract: Copy, tmp_path: Path) -> None:
+async def next_life(contract: Copy, tmp_path: Path) -> Copy:
+    """Return another sidecar for a service that has executed 15 commands, with a snapshot after the tenth."""
     contract.run()
     contract.deliver(*range(1, 16))
     await contract.has_snapshot(10)
     await contract.ready(15)
     await contract.close()
-    again = Copy(1, tmp_path, Mesh(), contract.ordering.log, mode="contract", depth=1, keeper=contract.keeper)
+    return Copy(1, tmp_path, Mesh(), contract.ordering.log, mode="contract", depth=1, keeper=contract.keeper)
+
+
+async def test_a_contract_service_that_is_far_enough_needs_no_restore(contract: Copy, tmp_path: Path) -> None:
+    again = await next_life(contract, tmp_path)
     again.ordering.trim(again.ordering.base_at(10))
     again.run()
     again.deliver(3, 16)
@@ -241,12 +246,7 @@ async def test_a_contract_service_that_is_far_enough_needs_no_restore(contract: 
 async def test_a_contract_service_gets_the_snapshot_if_its_answers_before_that_were_never_agreed(
     contract: Copy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    contract.run()
-    contract.deliver(*range(1, 16))
-    await contract.has_snapshot(10)
-    await contract.ready(15)
-    await contract.close()
-    again = Copy(1, tmp_path, Mesh(), contract.ordering.log, mode="contract", depth=1, keeper=contract.keeper)
+    again = await next_life(contract, tmp_path)
     monkeypatch.setattr(again.applier.majority.agreement, "has_unagreed_until", lambda index: index == 10)
     again.run()
     await again.ready(15)

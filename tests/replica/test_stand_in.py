@@ -21,6 +21,7 @@ from outlive.replica.apply import FAILED_BEFORE
 from outlive.replica.difference import CHANCE, Difference
 from outlive.replica.drivers import HttpDriver, StateDriver
 from outlive.replica.notes import SetAside, note_command
+from outlive.replica.samples import Samples
 from outlive.replica.service import Prepare
 from outlive.replica.sessions import SessionTable
 from outlive.replica.stand_in import INCOMPLETE, DrillReport, StandIn, carry_out
@@ -85,10 +86,15 @@ class Drilled:
         sessions = self.sessions if slot == END else []
         return made(self.store, slot, json.dumps({"notes": notes} | self.more(notes)).encode(), sessions)
 
+    def stand_in(self, work: Path, ignored: tuple[str, ...] = ()) -> StandIn:
+        address = self.service.address
+        samples = Samples(address, ignored)
+        return StandIn(work, self.process, self.driver, address, HttpLimits(), "volatile", samples, 1, ignored)
+
     async def report(self, end: list[Any], *ignored: str) -> DrillReport:
         work = self.work / str(len(self.process.lives))
         self.store = SnapshotStore(work / "given", CLUSTER)
-        stand_in = StandIn(work, self.process, self.driver, self.service.address, HttpLimits(), "volatile", 1, ignored)
+        stand_in = self.stand_in(work, ignored)
         start = self.snapshot(START, [1, 2, 3])
         return await carry_out(stand_in, start, self.snapshot(END, end), self.log())
 
@@ -304,7 +310,7 @@ async def test_a_driver_that_reaches_the_living_copy_restores_nothing(drilled: D
 
 
 async def test_a_damaged_snapshot_fails(drilled: Drilled) -> None:
-    stand_in = StandIn(drilled.work, drilled.process, drilled.driver, drilled.service.address, HttpLimits(), "volatile")
+    stand_in = drilled.stand_in(drilled.work)
     start, end = drilled.snapshot(START, [1, 2, 3]), drilled.snapshot(END, ALL)
     start.path.write_bytes(b"x" + start.path.read_bytes()[1:])
     assert await carry_out(stand_in, start, end, drilled.log()) == DrillReport("failed", "the snapshot can't be read")

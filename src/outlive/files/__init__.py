@@ -18,6 +18,5 @@ The way of a request, where `==` is a socket. Answers come back to an HttpDoor b
     at the executor    client == HttpDoor - Caller (in the Gate) == service
     at a follower      client == HttpDoor - Guest (in a Passage) == Door - Caller (in the Gate) == service
 
-The executor is not the leader of the consensus by definition. But a leader asks for that at once, so they differ only
-for a moment after an election.
+The executor and the leader of the consensus are the same replica, but for a moment after an election.
 """

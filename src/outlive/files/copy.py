@@ -115,9 +115,18 @@ class FilesCopy:
 
     async def _end_if_split(self) -> None:
         """Both sides end, and try again: only a replica that is away can tell whose log most have."""
-        while not self.histories.is_split:
+        await asyncio.sleep(limits.SNAPSHOT_HEARD_SECONDS)  # until then a peer may just not have been heard yet
+        while not self._is_split():
             await asyncio.sleep(limits.ANSWERS_BEAT_SECONDS)
         raise LogsDiffer("a replica has another log than this one, and without it there is no majority")
+
+    def _is_split(self) -> bool:
+        """Say whether those who are there are a majority only together with a peer that has another log."""
+        electorate = Electorate(self._ordering.membership.voters)
+        here = {self._options.me, *self.transfer.live()} & {*electorate.voters}
+        others = here & self.histories.parted
+        # If most have another, `histories` ends this replica, and keeps it away.
+        return 0 < len(others) < electorate.majority and len(here - others) < electorate.majority
 
     async def run(self) -> None:
         """Execute the service when it is this replica's turn, and keep the image; ends by being cancelled."""

@@ -91,7 +91,7 @@ class Door(asyncio.Protocol):
         """Cut the connection."""
         self._transport.abort()
 
-    def give_up(self) -> None:
+    def stop_waiting(self) -> None:
         """Cut the connection if it leads to the service: no answer can come."""
         if self._service is not None:
             self.abort()

@@ -77,10 +77,10 @@ class FilesFront:
                     await asyncio.sleep(limits.SWEEP_SECONDS)
         self.close()
 
-    def give_up(self) -> None:
+    def stop_waiting(self) -> None:
         """Have no client wait for an answer that is under way."""
         for door in tuple(self._doors):
-            door.give_up()
+            door.stop_waiting()
 
     def close(self) -> None:
         """Take no more clients, and cut those who are there."""

@@ -200,7 +200,7 @@ class HttpDoor(asyncio.Protocol):
         """Cut the connection."""
         self._client.abort()
 
-    def give_up(self) -> None:
+    def stop_waiting(self) -> None:
         """Go on as if the service were gone: no answer can come."""
         if self._service is not None and not self._finished:
             self.lose_service(orderly=False)

@@ -28,7 +28,7 @@ class Reach:
 
     @property
     def served(self) -> bool:
-        """Whether the service has come up in this reign, or that is young: in a fail-over clients had best wait."""
+        """Whether the service has come up in this reign, or still may: during a fail-over, clients had best wait."""
         return asyncio.get_running_loop().time() < self._good_until
 
     async def run(self) -> None:

@@ -73,7 +73,7 @@ class ByFiles:
         # A client takes two descriptors, and two peers may bring as many. A quarter is left for the files.
         clients = min(config.http.connections_max, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 8)
         self._front, self._peer_front = FilesFront(copy.client_door, clients), FilesFront(copy.peer_door, 2 * clients)
-        self._isolation = Isolation(has_majority, self._front.give_up)
+        self._isolation = Isolation(has_majority, self._front.stop_waiting)
         copy.is_isolated = lambda: self._isolation.lasts
 
     @property

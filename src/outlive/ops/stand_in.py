@@ -48,8 +48,8 @@ async def _carried_out(config: SidecarConfig, work: Path) -> DrillReport:
     assert driver is not None
     service = compose.service(config, presumed_fresh=False)
     address, depth, ignored = config.app.address, config.app.pipeline, config.snapshot.ignore
-    stand_in = StandIn(work, service, driver, address, compose.http_limits(config), config.state, depth, ignored)
-    stand_in.samples = compose.samples(config)
+    http, samples = compose.http_limits(config), compose.samples(config)
+    stand_in = StandIn(work, service, driver, address, http, config.state, samples, depth, ignored)
     given = SnapshotStore(work, config.cluster).held
     if back := SnapshotStore(work / GIVEN_BACK, config.cluster).held:
         lost = stand_in.between(given[0], back[0])

@@ -193,7 +193,9 @@ def _excused(digest: bytes, *, lost: bool) -> bytes:
 
 def of_other_requests(one: bytes, other: bytes) -> bool:
     """Say whether two runs of digests are of different logs. Some digests tell nothing of the request."""
-    starts = range(2, 0 if one == other else min(len(one), len(other)), DIGEST_BYTES)
+    if one == other:
+        return False  # as nearly always, and this is asked for each message
+    starts = range(2, min(len(one), len(other)), DIGEST_BYTES)
     pairs = ((one[start : start + 2], other[start : start + 2]) for start in starts)
     return any(here != there and _NO_REQUEST not in (here, there) for here, there in pairs)
 

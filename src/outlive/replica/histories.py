@@ -71,9 +71,6 @@ class Histories:
         self._settled = settled
         self._give_up = give_up
         self._told: dict[ReplicaId, History] = {}
-        self._clock = asyncio.get_running_loop().time
-        self._began_at = self._clock()
-        self._heard_at: dict[ReplicaId, float] = {}
         self._equal_until: dict[ReplicaId, Index] = {}
         self._digests: deque[bytes] = deque(maxlen=limits.HISTORY_KEPT)
         self._last: Index = 0
@@ -94,7 +91,6 @@ class Histories:
 
     def on_message(self, sender: ReplicaId, payload: bytes) -> None:
         """Take what a peer tells."""
-        self._heard_at[sender] = self._clock()
         try:
             self._told[sender] = CODEC.decode(payload)
         except Misbehaviour as error:
@@ -130,15 +126,6 @@ class Histories:
         latest = self._latest()
         shared = self._shared(latest) if latest else None
         return any(shared is None or shared.at < index for index in self._contradicted())
-
-    @property
-    def is_split(self) -> bool:
-        """Whether those who are there are a majority only together with a peer that has another history."""
-        electorate, lately = self._electorate(), self._clock() - limits.SNAPSHOT_HEARD_SECONDS
-        heard = {voter for voter in electorate.voters if self._heard_at.get(voter, self._began_at) > lately}
-        if not 0 < len(heard & self.parted) < electorate.majority:
-            return False  # if most have another, `_compare` ends this replica, and says so
-        return len((heard - self.parted) | {self._me}) < electorate.majority
 
     def _contradicted(self) -> list[Index]:
         """Return where peers have seen another history at a majority."""

@@ -123,7 +123,7 @@ class Majority:
         """Told up to where snapshots may hold what is not the same everywhere, unless a drill has proven them."""
         self.last_sent: Callable[[], Index] = lambda: self.agreement.executed
         """Returns the last command that the service may have seen."""
-        self._doubted: deque[Answered] = deque(maxlen=limits.LETTERS_MAX)
+        self._doubted: deque[tuple[Index, str]] = deque(maxlen=limits.LETTERS_MAX)
         """Requests that failed in a replay, while no ledger told what they were answered before."""
         self._me = me
         self._began_ms = now_ms()
@@ -188,14 +188,15 @@ class Majority:
             self.on_rebuild(Trouble(index, f"{outcome.status} soon after the start", transient=True))
             return
         if in_doubt and not self.agreement.differs:
-            self._doubted.append(Answered(index, command, outcome))
-            log.warning("a request that fails now may have succeeded before", what=_failure(self._doubted[-1]))
+            what = f"command {index} ({request_line(command.head)}) has status {outcome.status} now"
+            self._doubted.append((index, what))
+            log.warning("a request that fails now may have succeeded before", what=what)
         self.agreement.record(index, answer, more=more)
 
     @property
     def may_be_lost(self) -> str:
         """Name the last request that most copies fail now, and that may have succeeded before they forgot about it."""
-        return next((_failure(one) for one in reversed(self._doubted) if self.agreement.is_agreed_failure(one.at)), "")
+        return next((what for index, what in reversed(self._doubted) if self.agreement.is_agreed_failure(index)), "")
 
     def _may_have_succeeded(self, index: Index, command: Command) -> bool:
         """Say whether an earlier life may have answered a command, and no ledger tells how."""
@@ -233,9 +234,9 @@ class Majority:
 
     def _settled(self) -> range:
         """Return the commands after which all copies have to be the same."""
-        return (
-            range(0) if self.rulings.halting else range(self.agreement.excused_until + 1, self.agreement.confirmed + 1)
-        )
+        if self.rulings.halting:
+            return range(0)
+        return range(self.agreement.excused_until + 1, self.agreement.confirmed + 1)
 
     def _on_minority(self, difference: WrongAnswer) -> None:
         index, ours, agreed = difference
@@ -324,10 +325,6 @@ class Majority:
             # What this copy says from now on rests on it. What it said before is known, and compared by itself.
             self.agreement.disregard(self.agreement.executed)
             self.on_rebuild(Trouble(index, why))
-
-
-def _failure(answered: Answered) -> str:
-    return f"command {answered.at} ({request_line(answered.command.head)}) has status {answered.outcome.status} now"
 
 
 def _parted(index: Index) -> StorageBroken:

@@ -200,13 +200,14 @@ class ChildService:
     async def wait_ended(self) -> None:
         """Return once the process has died, or another that held the service's socket."""
         lives, seen = self._lives, set[int]()
-        while self._process is not None and not lives.ended.is_set():
-            if self.watches_late_workers:
-                with contextlib.suppress(OSError):  # descriptors may have run out: the next look tries again
-                    seen = await self._watch_late_workers(lives, seen)
+        while self.watches_late_workers and self._process is not None and not lives.ended.is_set():
+            with contextlib.suppress(OSError):  # descriptors may have run out: the next look tries again
+                seen = await self._watch_late_workers(lives, seen)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LATE_WORKER_SECONDS):
                     await lives.ended.wait()
+        if self._process is not None:
+            await lives.ended.wait()
 
     async def _watch_late_workers(self, lives: Lives, seen: set[int]) -> set[int]:
         """Look for workers if there are other processes than those `seen`, and return those that there are."""

@@ -135,6 +135,7 @@ class StandIn:
         address: str,
         http: HttpLimits,
         mode: StateMode,
+        samples: Samples,
         depth: int = 1,
         ignored: Sequence[str] = (),
     ) -> None:
@@ -146,7 +147,7 @@ class StandIn:
         self._mode = mode
         self._depth = depth
         self._ignored = ignored
-        self.samples = Samples(address, ignored)
+        self._samples = samples
         self.misread: Difference | None = None
         """A sample read that the last one gave another answer to than the living copy."""
         self.failed: frozenset[Index] = frozenset()
@@ -210,7 +211,7 @@ class StandIn:
             await self._arrival(end, applier, restorer, running)
             self.failed = _failed(applier.sessions)
             state = await asyncio.to_thread(take_state, self._driver, store, start)
-            self.misread = await asyncio.to_thread(self.samples.differing, until or start)
+            self.misread = await asyncio.to_thread(self._samples.differing, until or start)
             return state
         finally:
             running.cancel()
