@@ -6,11 +6,15 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import Self
 
 from outlive.files.door import Connect, Door
-from outlive.files.gate import Client, Gate, Passage
+from outlive.files.gate import Client, Gate, Guest, Passage, welcome_of
 from outlive.files.http_door import HttpDoor
+
+WELCOME = welcome_of("ours")
+GUEST = partial(Guest, WELCOME)
 
 
 class Service:

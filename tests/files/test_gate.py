@@ -6,12 +6,12 @@ import asyncio
 from typing import cast
 
 import pytest
-from tests.files.house import House, Service, all_held, rest
+from tests.files.house import GUEST, WELCOME, House, Service, all_held, rest
 from tests.ordering.cluster import until
 
 from outlive import limits
 from outlive.files.door import Door
-from outlive.files.gate import WELCOME, Client, Gate, Guest, Passage, reset
+from outlive.files.gate import Client, Gate, Passage, reset, welcome_of
 
 
 async def test_an_answer_leaves_when_it_is_let_go(service: Service, house: House) -> None:
@@ -97,7 +97,7 @@ async def test_a_guest_gets_what_the_service_says_and_nothing_else(service: Serv
     async with House(lambda connect: Door(connect, patience=0, welcome=WELCOME)) as elsewhere:
         elsewhere.guests = True
         elsewhere.behind = Passage(service.address)
-        house.behind = Passage(elsewhere.address, Guest)
+        house.behind = Passage(elsewhere.address, GUEST)
         for _ in range(20):
             reader, writer = await asyncio.open_connection(*house.address)
             writer.write(b"one\n")
@@ -109,8 +109,23 @@ async def test_a_guest_gets_what_the_service_says_and_nothing_else(service: Serv
 async def test_a_guest_that_nobody_takes_has_sent_nothing(service: Service) -> None:
     async with House(lambda connect: Door(connect, patience=0, welcome=WELCOME)) as elsewhere:
         client, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, *service.address)
-        assert await Passage(elsewhere.address, Guest).take(client) is None
+        assert await Passage(elsewhere.address, GUEST).take(client) is None
         client.close()
+
+
+async def test_nothing_goes_to_the_gate_of_another_cluster(service: Service, house: House) -> None:
+    """That one would answer a write, which our cluster has never seen. The client waits for our own gate."""
+    async with House(lambda connect: Door(connect, patience=0, welcome=welcome_of("theirs"))) as theirs:
+        theirs.guests = True
+        theirs.behind = gate = Gate(service.address)
+        house.behind = Passage(theirs.address, GUEST)
+        reader, writer = await asyncio.open_connection(*house.address)
+        writer.write(b"one\n")
+        await until(lambda: house.asked > 1 or gate.held.is_set())
+        assert not any(data for _, data in gate.take_answers())
+        house.behind = Passage(service.address)
+        assert await reader.readline() == b"one\n"
+        writer.close()
 
 
 async def test_a_gate_that_closes_takes_nobody_who_is_just_coming(service: Service) -> None:
@@ -178,7 +193,7 @@ def abort(writer: asyncio.StreamWriter) -> None:
 
 
 async def test_nobody_waits_for_the_welcome_of_a_replica_that_was_replaced(service: Service) -> None:
-    passage = Passage(service.address, Guest)
+    passage = Passage(service.address, GUEST)
     taking = asyncio.create_task(passage.take(asyncio.Transport()))
     await until(lambda: service.writers)
     passage.close()

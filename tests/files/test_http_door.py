@@ -9,15 +9,15 @@ from contextlib import AsyncExitStack, nullcontext, suppress
 from typing import cast
 
 import pytest
-from tests.files.house import House, all_held, rest
+from tests.files.house import GUEST, WELCOME, House, all_held, rest
 from tests.free_ports import free_port
 from tests.ordering.cluster import until
 
 from outlive import limits
 from outlive.files.door import Door
 from outlive.files.front import FilesFront
-from outlive.files.gate import WELCOME, Gate, Guest, Passage, reset
 from outlive.files.gate import Client as Connected
+from outlive.files.gate import Gate, Passage, reset
 from outlive.files.http_door import CONTINUE, HttpDoor
 
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
@@ -118,7 +118,7 @@ async def test_a_write_waits_while_a_replica_does_not_say_whether_it_takes_it(
     """Nothing was sent there, so there is no doubt about it."""
     monkeypatch.setattr(limits, "SERVICE_CONNECT_SECONDS_MAX", 0.05)
     silent = await served_by(http_house)
-    http_house.behind = Passage(silent.address, Guest)
+    http_house.behind = Passage(silent.address, GUEST)
     client[1].write(POST)
     await until(lambda: http_house.asked > 2)
     await served_by(http_house, ANSWER)
@@ -302,7 +302,7 @@ async def test_a_client_that_leaves_keeps_no_place_at_the_gate(http_house: House
     with socket.create_server(("127.0.0.1", 0)) as deaf:
         async with House(lambda connect: Door(connect, patience=0, welcome=WELCOME)) as elsewhere:
             elsewhere.behind = Passage(deaf.getsockname())
-            http_house.behind = Passage(elsewhere.address, Guest)
+            http_house.behind = Passage(elsewhere.address, GUEST)
             client[1].write(GET)
             await until(lambda: elsewhere.behind is not None and bool(elsewhere.behind.unanswered))
             reset(cast("asyncio.Transport", client[1].transport))

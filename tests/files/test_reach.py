@@ -21,7 +21,7 @@ async def test_a_release_that_starts_nowhere_is_noticed(trio: Trio, monkeypatch:
     notebook, broken = trio.command, trio.home / "broken"
     trio.command = lambda work, port: ["sh", "-c", f'[ ! -e {broken} ] && exec "$@"', "sh", *notebook(work, port)]
     await trio.start()
-    reach = Reach(lambda: trio.lives[ONE].copy.mirror.reign)
+    reach = Reach(lambda: trio.lives[ONE].copy.mirror.reign, trio.lives[ONE].copy.welcome)
     assert not reach.served
     watching = asyncio.create_task(reach.run())
     await until(lambda: reach.served)
@@ -44,7 +44,7 @@ async def test_a_gate_that_resets_leaves_no_error_behind() -> None:
     async with await asyncio.start_server(turn_away, "127.0.0.1", port := free_port()):
         with pytest.MonkeyPatch.context() as patch:  # it takes the error only if it is collected first
             patch.delattr(asyncio.StreamReaderProtocol, "__del__")
-            assert not await _welcomes(f"127.0.0.1:{port}")
+            assert not await _welcomes(f"127.0.0.1:{port}", b"welcome")
             await asyncio.sleep(0)
             gc.collect()
     assert not unheard

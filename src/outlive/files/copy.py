@@ -18,7 +18,7 @@ from outlive.files.door import Door
 from outlive.files.errands import Errands
 from outlive.files.executor import Executor, Me, Places
 from outlive.files.first_image import FirstImage
-from outlive.files.gate import WELCOME, Client, Gate, Guest, Passage
+from outlive.files.gate import Client, Gate, Guest, Passage, welcome_of
 from outlive.files.http_door import HttpDoor
 from outlive.files.keyed_gate import KeyedGate
 from outlive.files.mirror import Mirror
@@ -72,6 +72,7 @@ class FilesCopy:
         """Told when somebody else may have come to execute the service."""
         self.is_isolated: Callable[[], bool] = lambda: False
         """Says whether no majority has answered for long."""
+        self.welcome = welcome_of(options.cluster)
         self._ordering = ordering
         refuse_if_outvoted(options.data / OUTVOTED)
         self.mirror = mirror = Mirror(ordering, options.data / "files", ordering.membership.origin)
@@ -177,7 +178,7 @@ class FilesCopy:
 
     def peer_door(self) -> Door:
         """Return a door for a client that another replica brings: it is not sent on."""
-        return Door(partial(self._bring_here, guest=True), patience=0, welcome=WELCOME)
+        return Door(partial(self._bring_here, guest=True), patience=0, welcome=self.welcome)
 
     async def _bring_here(self, client: asyncio.Transport, *, guest: bool = False) -> Client | None:
         return None if self.executor.gate is None else await self.executor.gate.take(client, guest=guest)
@@ -189,5 +190,5 @@ class FilesCopy:
         if reign.replica == self._options.me or not reign.gate:
             return await self._bring_here(client)
         if self._passage[0] != reign.gate:
-            self._passage = reign.gate, Passage(split_address(reign.gate), Guest)
+            self._passage = reign.gate, Passage(split_address(reign.gate), partial(Guest, self.welcome))
         return await self._passage[1].take(client)

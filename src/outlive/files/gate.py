@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import os
 import re
 import socket
@@ -21,7 +22,6 @@ from outlive import limits
 from outlive.files.changes import Keyed
 from outlive.types import Index
 
-WELCOME = b"+"
 KEYED = b"\0"
 """Goes before a request with an `Idempotency-Key`, which has a connection to the gate of its own. No HTTP begins so."""
 BODY_SECONDS_MAX = 0.002
@@ -33,11 +33,13 @@ _UPGRADED = b"HTTP/1.1 101 "
 _FRAME = struct.Struct(">QI")
 """How far the log was, and how many bytes follow."""
 
+MakeClient = Callable[["Passage", asyncio.Transport], "Client"]
+
 
 class Passage:
-    """Clients of whoever listens at `address`; `kind` is Guest if that is the gate of another replica."""
+    """Clients of whoever listens at `address`; `kind` makes a Guest if that is the gate of another replica."""
 
-    def __init__(self, address: tuple[str, int], kind: type[Client] | None = None) -> None:
+    def __init__(self, address: tuple[str, int], kind: MakeClient | None = None) -> None:
         self._address = address
         self._kind = kind or Client
         self._clients: dict[Client, None] = {}
@@ -91,7 +93,7 @@ class Passage:
 class Gate(Passage):
     """The service here, and its clients."""
 
-    def __init__(self, address: tuple[str, int], kind: type[Client] | None = None) -> None:
+    def __init__(self, address: tuple[str, int], kind: MakeClient | None = None) -> None:
         super().__init__(address, kind)
         self.key_notes: list[Keyed] = []
         """Of requests with a key, in the order in which they were begun or answered."""
@@ -302,12 +304,18 @@ class Client(asyncio.Protocol):
             self._service.resume_reading()
 
 
-class Guest(Client):
-    """A client at the gate of another replica, which says WELCOME once it has brought it to the service."""
+def welcome_of(cluster: str) -> bytes:
+    """Return what a gate says first. It names the cluster: a dead executor's address may go to a pod of another one."""
+    return hashlib.blake2b(cluster.encode(), digest_size=8).digest()
 
-    def __init__(self, passage: Passage, transport: asyncio.Transport) -> None:
+
+class Guest(Client):
+    """A client at the gate of another replica, which says `welcome` once it has brought it to the service."""
+
+    def __init__(self, welcome: bytes, passage: Passage, transport: asyncio.Transport) -> None:
         super().__init__(passage, transport)
-        self._welcome: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self._expected = welcome
+        self._welcomed: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._frames = bytearray()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -317,7 +325,7 @@ class Guest(Client):
 
     async def taken(self) -> bool:
         """Wait for the welcome."""
-        return await asyncio.shield(self._welcome)  # who waits no longer must not take it for one
+        return await asyncio.shield(self._welcomed)  # who waits no longer must not take it for one
 
     def lose(self) -> None:
         """The client is gone. The gate would take an orderly end for a client that still waits, and keep its place."""
@@ -327,11 +335,11 @@ class Guest(Client):
 
     def data_received(self, data: bytes) -> None:
         """Take the welcome, and then answers."""
-        if not self._welcome.done():
-            self._welcome.set_result(True)
-            data = data.removeprefix(WELCOME)
         self._frames += data
-        while len(self._frames) >= _FRAME.size:
+        if not self._welcomed.done() and len(self._frames) >= len(self._expected):
+            self._welcomed.set_result(self._frames.startswith(self._expected))
+            del self._frames[: len(self._expected)]
+        while self._is_welcome and len(self._frames) >= _FRAME.size:
             self.index, length = _FRAME.unpack_from(self._frames)
             end_of_frame = _FRAME.size + length
             if len(self._frames) < end_of_frame:
@@ -342,10 +350,14 @@ class Guest(Client):
 
     def connection_lost(self, error: Exception | None) -> None:
         """Take the end of the connection as the last answer, or as a refusal."""
-        if self._welcome.done():
+        if self._is_welcome:
             super().connection_lost(error)
-        else:
-            self._welcome.set_result(False)
+        elif not self._welcomed.done():
+            self._welcomed.set_result(False)
+
+    @property
+    def _is_welcome(self) -> bool:
+        return self._welcomed.done() and self._welcomed.result()
 
 
 def expect_more(client: asyncio.Transport, *, more: bool = True) -> None:

@@ -12,7 +12,6 @@ from collections.abc import Callable
 
 from outlive import limits
 from outlive.addresses import split_address
-from outlive.files.gate import WELCOME
 from outlive.files.reigns import Reign
 from outlive.replica.heartbeat import cut
 
@@ -22,8 +21,9 @@ LOOK_SECONDS = 0.2
 class Reach:
     """Knocks at the gate of each new reign, until it is welcomed."""
 
-    def __init__(self, reign: Callable[[], Reign]) -> None:
+    def __init__(self, reign: Callable[[], Reign], welcome: bytes) -> None:
         self._reign = reign
+        self._welcome = welcome
         self._good_until = -math.inf
 
     @property
@@ -36,18 +36,18 @@ class Reach:
         welcomed = None
         while True:
             reign = self._reign()
-            if reign.began == welcomed or (reign.gate and await _welcomes(reign.gate)):
+            if reign.began == welcomed or (reign.gate and await _welcomes(reign.gate, self._welcome)):
                 welcomed = reign.began
                 self._good_until = asyncio.get_running_loop().time() + limits.LEADERLESS_SECONDS_MAX
             await asyncio.sleep(LOOK_SECONDS)
 
 
-async def _welcomes(gate: str) -> bool:
-    with contextlib.suppress(OSError):
+async def _welcomes(gate: str, welcome: bytes) -> bool:
+    with contextlib.suppress(OSError, asyncio.IncompleteReadError):
         async with asyncio.timeout(limits.SERVICE_CONNECT_SECONDS_MAX):
             reader, writer = await asyncio.open_connection(*split_address(gate))
             try:
-                return await reader.read(len(WELCOME)) == WELCOME
+                return await reader.readexactly(len(welcome)) == welcome
             finally:
                 await cut(writer)
     return False

@@ -66,7 +66,7 @@ class ByFiles:
         copy.on_turn = turned
         self._leaving = Leaving(MeshChannel(mesh, Channel.LEAVING))
         mesh.subscribe(Channel.LEAVING, self._leaving.on_message)
-        self._reach = Reach(lambda: copy.mirror.reign)
+        self._reach = Reach(lambda: copy.mirror.reign, copy.welcome)
         port, home, root = places.address[1], Path(files.work).parent, Path(files.project).absolute()
         place = files.shown or config.app.place or str(root)
         self._hatch = Hatch(data_dir, copy.errands, lambda words: own_words(words, port, home, root, place))
