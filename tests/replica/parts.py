@@ -163,9 +163,13 @@ class Echo:
             asyncio.get_running_loop().call_soon(self.agreement.on_message, peer, payload)
 
 
+SCRATCH = tempfile.TemporaryDirectory()
+"""Removed when the tests end."""
+
+
 def agreeing(ordering: MemoryOrdering) -> Majority:
     """Return the majority of a cluster in which all answer as replica 1 does."""
-    new_id, directory = functools.partial(WORLD.rng.randbytes, 16), Path(tempfile.mkdtemp())
+    new_id, directory = functools.partial(WORLD.rng.randbytes, 16), Path(tempfile.mkdtemp(dir=SCRATCH.name))
     channel = Echo(ordering)
     majority = Majority(
         ReplicaId(1), ordering, channel, directory, WORLD.now_ms, new_id, MajorityOptions(first_life=True)
