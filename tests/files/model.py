@@ -30,6 +30,7 @@ BREAKS = {
     "barrier-updates": "a read leaves before all earlier Updates have counted",
     "barrier-reign": "a read leaves though the reign is no longer the newest",
     "barrier-old": "a read leaves on a barrier from before the read (here: from when the service started)",
+    "barrier-first": "reads leave on the barrier that was asked for at the first of them, not at the last",
     "barrier-weak": "the barrier covers the writes that clients have answers to, not all that a replica has applied",
     # who executes, and on which files
     "kill": "a replaced leader leaves its service running",
@@ -130,6 +131,9 @@ class Gate:
         """Results that the service has not written to the socket."""
         self.out: list[tuple[str, Any]] = []
         self.noted: list[tuple[str, Any]] | None = None
+        self.barrier: int | None = None
+        """Asked for when the last request came."""
+        self.barrier_noted: int | None = None
         self.early_keys: dict[str, str] = {}
         self.seen: tuple[Files, dict[str, str]] | None = None
         self.updates: list[tuple[Update, Content]] = []
@@ -312,6 +316,8 @@ class World:
         if name[0] != "r":
             gate.keys[name] = BEGUN
         gate.inbox.append(name)
+        if gate.barrier is None or self.broken != "barrier-first":
+            gate.barrier = len(self.log)
         return True
 
     def run(self, replica: Replica, which: int) -> bool:
@@ -357,6 +363,7 @@ class World:
         if gate.noted is not None:
             return False
         gate.noted, gate.out, gate.early_keys = gate.out, [], dict(gate.keys)
+        gate.barrier_noted, gate.barrier = gate.barrier, None
         return True
 
     def look(self, replica: Replica) -> bool:
@@ -384,7 +391,8 @@ class World:
         if files != old or (keys != old_keys and self.broken != "keys-barrier"):
             self._update(gate, files, keys, old)
         else:
-            barrier = {"barrier-weak": self.answered, "barrier-old": gate.began}.get(self.broken, len(self.log))
+            barrier = len(self.log) if gate.barrier_noted is None else gate.barrier_noted
+            barrier = {"barrier-weak": self.answered, "barrier-old": gate.began}.get(self.broken, barrier)
         gate.rounds.append(Round(barrier, len(gate.updates), gate.noted))
         gate.noted = gate.seen = None
         return True

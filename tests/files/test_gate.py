@@ -28,6 +28,41 @@ async def test_an_answer_leaves_when_it_is_let_go(service: Service, house: House
     writer.close()
 
 
+async def test_a_lone_request_has_its_barrier_asked_for_at_once(service: Service, house: House) -> None:
+    house.behind = gate = Gate(service.address)
+    gate.ask_barrier = asyncio.get_running_loop().create_future
+    _, writer = await asyncio.open_connection(*house.address)
+    writer.write(b"one\n")
+    await gate.held.wait()
+    gate.take_answers()
+    assert gate.barrier_taken is not None
+    gate.take_answers()
+    assert gate.barrier_taken is None, "what the service sends unasked needs a new one"
+    writer.close()
+
+
+@pytest.mark.parametrize("later", ["request", "end", "client", "exit code"])
+async def test_a_barrier_is_no_good_for_what_came_after_it(service: Service, house: House, later: str) -> None:
+    house.behind = gate = Gate(service.address)
+    gate.ask_barrier = asyncio.get_running_loop().create_future
+    _, writer = await asyncio.open_connection(*house.address)
+    writer.write(b"one\n")
+    await gate.held.wait()
+    (client,) = gate._clients
+    if later == "request":
+        client.send(b"two\n")
+    elif later == "end":
+        client.end()
+    elif later == "client":
+        (await asyncio.open_connection(*house.address))[1].close()
+        await until(lambda: house.asked == 2)
+    else:
+        gate.settled(exit_code=True)
+    gate.take_answers()
+    assert gate.barrier_taken is None
+    writer.close()
+
+
 async def test_the_end_of_a_connection_is_an_answer_too(service: Service, house: House) -> None:
     house.behind = gate = Gate(service.address)
     reader, writer = await asyncio.open_connection(*house.address)

@@ -28,7 +28,7 @@ from outlive.files.changes import Change, Gone, Keyed, Unread, is_small
 from outlive.files.contents import contents
 from outlive.files.entries import NOTHING, Lead, Name, Update, batch_of, entries_for
 from outlive.files.first_image import FirstImage
-from outlive.files.gate import Gate
+from outlive.files.gate import Barrier, Gate
 from outlive.files.mirror import Mirror, in_thread
 from outlive.files.outside import NOT_HERE, UNKNOWN, Replacement, copy_out
 from outlive.files.own import own_contents
@@ -240,9 +240,11 @@ class Executor:
                 answers = gate.take_answers()
                 changes = await self._look(capture, gate, standstill)
             if changes:
+                gate.ask_barrier = None
                 reign = await self._count(reign, capture.read(changes), small=is_small(changes))
             elif answers or gate.exit_code_taken:
-                await self.barrier()
+                gate.ask_barrier = self._ask_barrier
+                await self.barrier(gate.barrier_taken)
                 if self._mirror.reign != reign:
                     return None  # somebody else may have answered writes since
         gate.release(answers)
@@ -435,13 +437,21 @@ class Executor:
 
     # --- the log -----------------------------------------------------------------------------------------------------
 
-    async def barrier(self) -> None:
-        """Return once all that was delivered anywhere by now is applied here."""
-        points: asyncio.Queue[Slot] = asyncio.Queue()
-        self._ordering.read_barrier(points.put_nowait)
-        point = await points.get()
+    async def barrier(self, asked: Barrier | None = None) -> None:
+        """Return once all is applied here that was delivered anywhere by now, or by the time of the barrier `asked`."""
+        point = await (asked or self._ask_barrier())
         while self._mirror.point < point:
             await self._more(limits.REPROPOSE_SECONDS)
+
+    def _ask_barrier(self) -> Barrier:
+        barrier: Barrier = asyncio.get_running_loop().create_future()
+
+        def tell(point: Slot) -> None:
+            if not barrier.cancelled():
+                barrier.set_result(point)
+
+        self._ordering.read_barrier(tell)
+        return barrier
 
     async def _more(self, seconds: float) -> None:
         """Wait until more of the log was applied, or so long."""

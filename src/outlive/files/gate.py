@@ -20,7 +20,7 @@ from typing import cast
 
 from outlive import limits
 from outlive.files.changes import Keyed
-from outlive.types import Index
+from outlive.types import Index, Slot
 
 KEYED = b"\0"
 """Goes before a request with an `Idempotency-Key`, which has a connection to the gate of its own. No HTTP begins so."""
@@ -34,6 +34,8 @@ _FRAME = struct.Struct(">QI")
 """How far the log was, and how many bytes follow."""
 
 MakeClient = Callable[["Passage", asyncio.Transport], "Client"]
+Barrier = asyncio.Future[Slot]
+"""A read barrier that was asked for."""
 
 
 class Passage:
@@ -58,6 +60,7 @@ class Passage:
         """
         client, connection = self._kind(self, transport), None
         client.framed = guest
+        self.on_input()
         try:
             async with asyncio.timeout(limits.SERVICE_CONNECT_SECONDS_MAX) as self._connecting[client]:
                 connection, _ = await asyncio.get_running_loop().create_connection(lambda: client, *self._address)
@@ -75,6 +78,9 @@ class Passage:
         """A client is gone."""
         self._clients.pop(client, None)
         self.unanswered.discard(client)
+
+    def on_input(self) -> None:
+        """The service gets something that it may answer: a connection, bytes, or their end."""
 
     def on_answer(self, client: Client, data: bytes) -> None:
         """Take an answer for a client; none at all is the end of its connection."""
@@ -101,6 +107,12 @@ class Gate(Passage):
         """Tells how far the log is."""
         self.updates = 0
         """How many looks have found changed files."""
+        self.ask_barrier: Callable[[], Barrier] | None = None
+        """Set while the next request is likely to change nothing."""
+        self._barrier: Barrier | None = None
+        """Asked for since the service last got anything from a client."""
+        self.barrier_taken: Barrier | None = None
+        """Goes with the answers taken last, if it was asked for after all their requests."""
         self.held = asyncio.Event()
         """Set while answers wait."""
         self._answers: list[tuple[Client, bytes]] = []
@@ -114,6 +126,15 @@ class Gate(Passage):
         """Marks that go with the answers taken last."""
         self._exit_code_waits = self.exit_code_taken = False
         """One of those marks holds back an exit code, which needs a read barrier as any answer does."""
+
+    def on_input(self) -> None:
+        """Have the barrier of a lone request under way while the service works on it.
+
+        An older barrier is no good any more: this client may have seen a write that was answered elsewhere since.
+        """
+        self._barrier = None
+        if self.ask_barrier and len(self.unanswered) == 1 and not self._answers:
+            self._barrier, self.ask_barrier = self.ask_barrier(), None  # once, or each piece of an upload would ask
 
     def on_answer(self, client: Client, data: bytes) -> None:
         """Hold an answer back."""
@@ -147,6 +168,7 @@ class Gate(Passage):
         answers, self._answers = self._answers, []
         self._marks_taken, self._marks = self._marks, []
         self.exit_code_taken, self._exit_code_waits = self._exit_code_waits, False
+        self.barrier_taken, self._barrier = None if self.exit_code_taken else self._barrier, None
         self._last_round = len(answers)
         self.held.clear()
         return answers
@@ -217,11 +239,13 @@ class Client(asyncio.Protocol):
         if not self._service.is_closing():  # its end may be held back
             self._service.write(data)
             self._passage.unanswered.add(self)
+            self._passage.on_input()
 
     def end(self) -> None:
         """The client sends no more, and waits for what is still to come."""
         if not self._service.is_closing():
             self._service.write_eof()
+            self._passage.on_input()
 
     def lose(self) -> None:
         """The client is gone."""

@@ -70,6 +70,7 @@ class KeyedGate(Gate):
         """The service is about to get a request."""
         self.under_way.add(note.id)
         self.key_notes.append(note)
+        self.on_input()
 
     def end(self, note: Keyed, outcome: Outcome) -> None:
         """The service has answered it, or never will."""

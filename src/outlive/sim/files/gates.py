@@ -22,16 +22,25 @@ class JudgedGate:
         self._work = work
         self._images = images
         self._began = self._newest = mirror.reign.began
+        self._newest_at_input = self._began
+        self._gate = gate
         self._written = 0
         """How long the service's list was when the last answer was noted."""
         require(images.executors.setdefault(self._began, mirror) is mirror, ONE_LIFE, self._began)
-        self._take_answers, self._release = gate.take_answers, gate.release
+        self._on_input, self._take_answers, self._release = gate.on_input, gate.take_answers, gate.release
+        gate.on_input = self.on_input  # type: ignore[method-assign]
         gate.take_answers, gate.release = self.take_answers, self.release  # type: ignore[method-assign]
+
+    def on_input(self) -> None:
+        """Take down what a client may have known when it asked."""
+        self._newest_at_input = self._images.newest_reign
+        self._on_input()
 
     def take_answers(self) -> list[tuple[Client, bytes]]:
         """Take down what these answers may rest on."""
-        self._newest, self._written = self._images.newest_reign, _length(self._work)
-        return self._take_answers()
+        answers, self._written = self._take_answers(), _length(self._work)
+        self._newest = self._newest_at_input if self._gate.barrier_taken else self._images.newest_reign
+        return answers
 
     def release(self, answers: list[tuple[Client, bytes]]) -> None:
         """Judge them as they leave."""

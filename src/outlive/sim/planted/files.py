@@ -107,11 +107,12 @@ def _look_without_the_newest(self: Capture) -> list[Change | Unread]:
 
 _look = Capture.look
 MISSED = Altered(Capture, {"look": _look_without_the_newest})
-_BARRIER = "await self.barrier()"
-BARRIER_OLD = rewritten(Executor, "_round", (_BARRIER, "pass"))
-BARRIER_WEAK = rewritten(
-    Executor, "barrier", ("self._ordering.read_barrier(points.put_nowait)", "points.put_nowait(self._mirror.point)")
+BARRIER_OLD = rewritten(Executor, "_round", ("await self.barrier(gate.barrier_taken)", "pass"))
+BARRIER_FIRST = (  # for good: within one round, a whole change of leader is too rare
+    rewritten(Gate, "on_input", ("self._barrier = None", "if self._barrier: return")),
+    rewritten(Gate, "take_answers", ("self._barrier, None", "self._barrier, self._barrier")),
 )
+BARRIER_WEAK = rewritten(Executor, "_ask_barrier", ("self._ordering.read_barrier(tell)", "tell(self._mirror.point)"))
 BARRIER_WAIT = rewritten(
     Executor, "barrier", ("while self._mirror.point", "while not self.gate and self._mirror.point")
 )

@@ -215,6 +215,7 @@ PLANTED: Mapping[str, Planted] = {
     "files: note-late": _files(files.NOTE_LATE, _DEATHS),
     "files: missed": _files(files.MISSED, _DEATHS),
     "files: barrier-old": _files(files.BARRIER_OLD, _ZOMBIES)._replace(alone=True),
+    "files: barrier-first": _files(files.BARRIER_FIRST, _ZOMBIES)._replace(alone=True),
     "files: barrier-weak": _files(files.BARRIER_WEAK, _ZOMBIES)._replace(alone=True),
     "files: barrier-wait": _files(files.BARRIER_WAIT, _ZOMBIES)._replace(alone=True),
     "files: barrier-reign": _files(files.BARRIER_REIGN, _CHANGES)._replace(alone=True),
