@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import sqlite3
 from contextlib import closing
+from pathlib import Path
 
+import psutil
 import pytest
 from tests.e2e.harness import Cluster, Clusters, PersistentClient, eventually
 from tests.ops.test_drill import NOTES, ROWS
@@ -12,6 +14,15 @@ from tests.ops.test_drill import NOTES, ROWS
 from outlive.replica.restore import UNCONFIRMED
 
 pytestmark = pytest.mark.slow
+
+HOOKS = """
+[snapshot]
+driver = "command"
+capture = ["sh", "-c", "curl -sf http://$HOST:$PORT/snapshot"]
+restore = ["sh", "-c", '''
+  if [ -e {slow} ] && [ ! -s {slow} ]; then echo $$ >{slow}; sleep 40; fi
+  curl -sf -X PUT --data-binary @- -H Content-Type:application/json http://$HOST:$PORT/snapshot''']
+"""
 
 
 def restarted(clusters: Clusters, command: list[str], *options: str, then: tuple[str, ...] = ()) -> Cluster:
@@ -51,6 +62,22 @@ def test_a_kill_just_after_a_snapshot_cuts_no_log(clusters: Clusters) -> None:
     cluster.kill_everything()
     cluster = clusters.start(command, *options)
     assert [answer.body for answer in cluster.ask_apps("/notes")] == [b'[{"text": "running"}]'] * 3
+
+
+def test_a_hook_does_not_outlive_its_sidecar(clusters: Clusters, tmp_path: Path) -> None:
+    """It would put its old state into the next copy, after that one was read back."""
+    project, slow = tmp_path / "project", tmp_path / "slow"
+    project.mkdir()
+    (project / "outlive.toml").write_text(HOOKS.format(slow=slow))
+    cluster = clusters.start(NOTES, project=project)
+    write_and_stop(cluster)
+    cluster = clusters.start(NOTES, project=project)
+    slow.touch()
+    cluster.kill("r1", "app")
+    hook = psutil.Process(int(eventually(slow.read_text, 20, "the hook runs")))
+    cluster.kill("r1", "sidecar")
+    eventually(lambda: cluster.replica("r1").state == "ready", 30, "r1 has another copy")
+    assert not hook.is_running() or hook.status() == psutil.STATUS_ZOMBIE
 
 
 def test_a_start_that_changes_a_row_loses_nothing(clusters: Clusters) -> None:

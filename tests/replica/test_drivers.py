@@ -23,6 +23,7 @@ from tests.replica.parts import Answer, Request, TinyService, free_address, hang
 from outlive import limits
 from outlive.errors import Misbehaviour
 from outlive.replica.drivers import CommandDriver, DirectoryDriver, HttpDriver, StateDriver, _target
+from outlive.replica.processes import processes_of
 
 STATE = random.Random(1).randbytes(300_000)
 
@@ -155,7 +156,7 @@ TAKES_LONG = "import sys, time; sys.stdout.write('some'); sys.stdout.flush(); ti
 
 def hooks(capture: str, restore: str, kept: Path) -> CommandDriver:
     env = {**os.environ, "KEPT": str(kept)}
-    return CommandDriver((sys.executable, "-c", capture), (sys.executable, "-c", restore), env)
+    return CommandDriver((sys.executable, "-c", capture), (sys.executable, "-c", restore), env, processes_of(kept))
 
 
 def test_hooks_give_and_take_the_state(tmp_path: Path) -> None:
@@ -191,19 +192,21 @@ def test_a_hook_that_does_not_read_has_failed(tmp_path: Path) -> None:
 
 def test_hooks_run_where_the_service_does(tmp_path: Path) -> None:
     (tmp_path / "todo.db").write_text("state")
-    driver = CommandDriver(("cat", "todo.db"), ("tee", "restored"), dict(os.environ), tmp_path)
+    driver = CommandDriver(("cat", "todo.db"), ("tee", "restored"), dict(os.environ), processes_of(tmp_path), tmp_path)
     assert captured(driver) == b"state"
     driver.restore(5, iter([b"state"]))
     assert (tmp_path / "restored").read_text() == "state"
 
 
-async def test_the_hooks_in_the_documents_give_and_take_the_state(service: TinyService) -> None:
+async def test_the_hooks_in_the_documents_give_and_take_the_state(service: TinyService, tmp_path: Path) -> None:
     """Most small servers read a body by its length alone."""
     page = (Path(__file__).parents[2] / "docs" / "snapshots.md").read_text()
     example = re.findall(r"^    ((?:capture|restore) = .*)$", page, re.MULTILINE)
     told = tomllib.loads("\n".join(example))
     host, port = service.address.split(":")
-    driver = CommandDriver(told["capture"], told["restore"], {**os.environ, "HOST": host, "PORT": port})
+    driver = CommandDriver(
+        told["capture"], told["restore"], {**os.environ, "HOST": host, "PORT": port}, processes_of(tmp_path)
+    )
     service.answer = raw(http(STATE))
     assert await asyncio.to_thread(captured, driver) == STATE
     await asyncio.to_thread(restore, driver, STATE)
@@ -212,7 +215,7 @@ async def test_the_hooks_in_the_documents_give_and_take_the_state(service: TinyS
 
 def test_a_hook_that_is_not_there_is_told_of(tmp_path: Path) -> None:
     with pytest.raises(Misbehaviour, match="can't be started"):
-        captured(CommandDriver((str(tmp_path / "none"),), (), {}))
+        captured(CommandDriver((str(tmp_path / "none"),), (), {}, processes_of(tmp_path)))
 
 
 # --- directory -------------------------------------------------------------------------------------------------------

@@ -110,10 +110,10 @@ def test_orphans_stand_still_too(some: Processes) -> None:
 def test_orphans_that_ended_do_not_pile_up(tmp_path: Path) -> None:
     before = psutil.Process().children()
     family = Family(tmp_path.name)
-    with start(family) as started:
+    with start(family) as service, start(family) as hook:
         family.kill()
-        left = [child.pid for child in psutil.Process().children() if child not in before]
-        assert left == [started.pid], "its starter has to learn how it ended"
+        left = {child.pid for child in psutil.Process().children() if child not in before}
+        assert left == {service.pid, hook.pid}, "their starter has to learn how they ended"
 
 
 def test_one_who_comes_later_finds_them_too(tmp_path: Path) -> None:

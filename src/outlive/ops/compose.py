@@ -153,7 +153,10 @@ def driver(config: SidecarConfig) -> StateDriver | None:
         return HttpDriver(app.address, snapshot.get, snapshot.put)
     if snapshot.driver == "command":
         environment = child_environment(agreed_environment(config) | dict(app.env))
-        return CommandDriver(snapshot.capture, snapshot.restore, environment, place(config).directory)
+        processes = processes_of(Path(config.data_dir))
+        if app.command is None:
+            processes.kill()  # hooks of an earlier sidecar; where we start the service, that ends them
+        return CommandDriver(snapshot.capture, snapshot.restore, environment, processes, place(config).directory)
     return None
 
 

@@ -33,6 +33,7 @@ from outlive import limits
 from outlive.addresses import split_address
 from outlive.durable import below, fsync_path, remove_tree
 from outlive.errors import Misbehaviour
+from outlive.replica.processes import MARK, Processes
 
 PIECE_BYTES = 64 * 1024
 _ABSOLUTE = "OUTLIVE.absolute"
@@ -159,6 +160,9 @@ class CommandDriver:
     Both run in `directory`, by default ours, and get `env`; the latter also OUTLIVE_SNAPSHOT_BYTES, by which it can
     tell an input that was cut short. Exit code 0 means success. A hook that takes too long is killed, with whatever it
     started.
+
+    Hooks are among the service's `processes`, which are killed before it starts. A hook that outlived its sidecar would
+    put an old state into the next service.
     """
 
     name = "command"
@@ -169,11 +173,13 @@ class CommandDriver:
         capture_command: Sequence[str],
         restore_command: Sequence[str],
         env: Mapping[str, str],
+        processes: Processes,
         directory: Path | None = None,
     ) -> None:
         self._capture_command = list(capture_command)
         self._restore_command = list(restore_command)
-        self._env = dict(env)
+        self._env = {**env, MARK: processes.name}
+        self._processes = processes
         self._directory = directory
 
     def capture(self, sink: Sink) -> None:
@@ -202,9 +208,15 @@ class CommandDriver:
         """Run a hook and see to its end, good or bad."""
         try:
             process = subprocess.Popen(
-                command, env=env, cwd=self._directory, stdin=stdin, stdout=stdout, start_new_session=True
+                command,
+                env=env,
+                cwd=self._directory,
+                stdin=stdin,
+                stdout=stdout,
+                start_new_session=True,
+                preexec_fn=self._processes.enter,
             )
-        except OSError as error:
+        except (OSError, subprocess.SubprocessError) as error:
             raise Misbehaviour(f"hook {command[0]!r} can't be started: {error}") from error
         alarm = threading.Timer(limits.CAPTURE_SECONDS_MAX, _kill_group, (process.pid,))
         alarm.start()

@@ -18,9 +18,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ctypes
-import functools
 import itertools
-import mmap
 import os
 import resource
 import signal
@@ -162,17 +160,14 @@ class Family:
         self.still = asyncio.Lock()
         self._mark = f"{MARK}={name}".encode()
         self._limit = int.from_bytes(blake2b(name.encode(), digest_size=7).digest())
-        self._first = _first_of(name)
         # Whoever loses their parent becomes a child of this process, where `stopped` finds them.
         if _LIBC.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
             raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER) failed")
 
     def enter(self) -> None:
-        """Take the mark."""
-        self._first[:] = os.getpid().to_bytes(len(self._first))
-        _, most = resource.getrlimit(_RLIMIT_LOCKS)
+        """Take the mark. The hard limit names this process, which its starter waits for, and which is no orphan."""
         with contextlib.suppress(OSError, ValueError):  # then the environment has to do
-            resource.setrlimit(_RLIMIT_LOCKS, (self._limit, most))
+            resource.setrlimit(_RLIMIT_LOCKS, (self._limit, self._limit + os.getpid()))
 
     def pids(self) -> list[int]:
         """Return all who bear the mark, and their descendants."""
@@ -220,26 +215,21 @@ class Family:
         """Ask how orphans have ended, as nobody else will: the dead would become ever more, and each stop slower."""
         for pid in _children(os.getpid()):
             with contextlib.suppress(OSError):
-                if self._has_limit(pid) and pid != int.from_bytes(self._first):
+                if _has_limit(pid, self._limit) and not _has_limit(pid, self._limit + pid):
                     os.waitpid(pid, os.WNOHANG)
 
     def _is_marked(self, pid: int) -> bool:
         try:
-            if self._has_limit(pid):
+            if _has_limit(pid, self._limit):
                 # The dead keep their limits until somebody has asked how they ended.
                 return _state(Path(f"/proc/{pid}/stat").read_bytes()) != b"Z"
             return self._mark in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
         except OSError:  # it is gone, or somebody else's
             return False
 
-    def _has_limit(self, pid: int) -> bool:
-        return b"%d" % self._limit in Path(f"/proc/{pid}/limits").read_bytes().split()
 
-
-@functools.cache
-def _first_of(name: str) -> mmap.mmap:
-    """Return memory that children share, where the service's first process writes its id: its starter waits for it."""
-    return mmap.mmap(-1, 8)
+def _has_limit(pid: int, limit: int) -> bool:
+    return b"%d" % limit in Path(f"/proc/{pid}/limits").read_bytes().split()
 
 
 def _descendants(pids: Iterable[int]) -> set[int]:
