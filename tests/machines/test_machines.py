@@ -102,6 +102,18 @@ def test_a_client_that_knows_one_address_outlives_the_leaders_host(site: Site) -
     assert "√ r4: ready" in site.ask(lost, "doctor")
 
 
+def test_a_whole_project_is_replicated_under_its_own_path(site: Site) -> None:
+    project = Path.cwd()
+    (project / "start").write_text(f"cd {project} && exec {sys.executable} ledger.py\n")
+    site.init("--files", ".", HOSTS[0], "--", "sh", "start")
+    site.install(1).start("outlive-bank")
+    site.leader()
+    with Writer("http://10.0.0.1:8000") as writer:
+        writer.goes_on()
+    assert "ledger.db" in site.servers[1].shell("ls /var/lib/outlive/bank/data/files/image/data")
+    assert not [*(project / "data").iterdir()]
+
+
 def test_haproxy_caddy_and_the_redirect_lead_to_living_replicas(site: Site) -> None:
     site.init("--redirect", *HOSTS, *LEDGER)
     for number in (1, 2, 3):

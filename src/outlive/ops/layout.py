@@ -33,6 +33,8 @@ class Layout(NamedTuple):
     """The project as it was at the start."""
     own_is_shared: bool = True
     """The files to begin with need not be compared with those of the other replicas."""
+    may_mount: bool = False
+    """A whole project can be shown where the user has it."""
 
     @property
     def root(self) -> Path:
@@ -47,7 +49,7 @@ class Layout(NamedTuple):
     @property
     def place(self) -> str:
         """The service's working directory."""
-        if self.project is None or (self.whole and self.seen != self.home):
+        if self.project is None or (self.whole and self.may_mount):
             return str(self.root)
         return str(self.seen / (WORK if self.whole else "place"))
 

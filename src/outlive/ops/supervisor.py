@@ -331,7 +331,7 @@ def sidecar_config(
     seen = HOME if may_show_home() else home
     return layout.sidecar_config(
         run,
-        layout.Layout(home, seen, project, directory.project),
+        layout.Layout(home, seen, project, directory.project, may_mount=may_show_home()),
         each.app,
         f"{HOST}:{each.gate}",
         cluster=cluster.cluster,

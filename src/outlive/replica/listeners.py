@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import glob
+import itertools
 import os
 from collections.abc import Collection, Iterable
 
@@ -51,6 +52,29 @@ def sockets_at(port: int, pids: Iterable[int]) -> list[str]:
         with contextlib.suppress(psutil.Error):  # it has ended, which `Lives` tells, or we may not look
             listeners = (one for one in psutil.Process(pid).net_connections("tcp") if one.status == psutil.CONN_LISTEN)
             found += (f"/proc/{pid}/fd/{one.fd}" for one in listeners if one.laddr.port == port)
+    return found
+
+
+def shares_port(port: int, pids: Collection[int]) -> bool:
+    """Say whether somebody else listens where these processes do, as SO_REUSEPORT allows. Blocks.
+
+    The kernel is asked twice, so that a socket that they have just opened or closed is not taken for a stranger's.
+    """
+    before = _listeners_at(port)
+    ours = {_target(path) for path in sockets_at(port, pids)} if len(before) > 1 else set()
+    places = {place for socket, place in before.items() if socket in ours}
+    others = {socket for socket, place in before.items() if place in places and socket not in ours}
+    return bool(others and others & _listeners_at(port).keys())
+
+
+def _listeners_at(port: int) -> dict[str, str]:
+    """Return all sockets that listen at a port, each with its address as the kernel writes it (proc_net_tcp(5))."""
+    found: dict[str, str] = {}
+    for table in glob.glob("/proc/net/tcp*"):
+        with open(table) as lines:
+            rows = map(str.split, itertools.islice(lines, 1, None))
+            listeners = itertools.takewhile(lambda row: row[3] == "0A", rows)  # they come first
+            found |= {f"socket:[{row[9]}]": row[1] for row in listeners if row[1].endswith(f":{port:04X}")}
     return found
 
 

@@ -167,6 +167,24 @@ def test_a_founder_that_missed_all_requests_takes_no_other_version_and_names_a_n
 
 
 @pytest.mark.slow
+def test_a_version_that_one_host_got_before_the_first_request_is_named_and_does_not_spread(home: Path) -> None:
+    hosts = Hosts(home)
+    try:
+        hosts.start(1, 2, 3)
+        assert read(hosts.url(3)).value == 0
+        hosts.kill(3)
+        hosts.start(3, VERSION="2")
+        hosts.says(3, "another version than here")
+        with Writer(hosts.url(1)) as writer:
+            writer.goes_on()
+        hosts.kill(2, disk=True)
+        hosts.start(2, VERSION="2")
+        hosts.says(2, "the cluster runs another version")
+    finally:
+        hosts.kill(*hosts.processes)
+
+
+@pytest.mark.slow
 def test_nobody_joins_a_lone_host_that_does_not_know_of_it(home: Path) -> None:
     hosts = Hosts(home)
     try:

@@ -15,21 +15,20 @@ import secrets
 from collections.abc import Sequence
 
 from outlive import limits
-from outlive.config import HostConfig
 from outlive.errors import Misuse
 from outlive.ops.hosts.others import NEW_SETTINGS, OTHER_CLUSTER, Others, Row
 from outlive.ops.hosts.seat import Seat
-from outlive.ops.hosts.settings import BY_FILES, how_to_accept, name_of
+from outlive.ops.hosts.settings import BY_FILES, how_to_accept
 
 
-async def try_to_join(seat: Seat, host: HostConfig, hosts: Sequence[str], others: Others) -> Seat:
+async def try_to_join(seat: Seat, me: str, hosts: Sequence[str], others: Others) -> Seat:
     """Return the seat of a member. Raises OutliveError if it is too early; then it is safe to try again."""
-    me, rows = host.name, await others.rows(hosts)
+    rows = await others.rows(hosts)
     _refuse_strangers(seat, me, rows)
     seated = _seated(rows)
     if not seated:
         return _found(seat, me, rows, others)
-    _refuse_misfit(host, next(row for row in rows if row["host"] == me), seated)
+    _refuse_misfit(next(row for row in rows if row["host"] == me), seated)
     theirs = Seat(**seated[0]["seat"])
     if seat.token in theirs.founders:
         return seat.as_founder(theirs.cluster, theirs.founders)
@@ -80,10 +79,13 @@ def _refuse_strangers(seat: Seat, me: str, rows: Sequence[Row]) -> None:
         raise Misuse(f"the hosts belong to different clusters: {named}", OTHER_CLUSTER)
 
 
-def _refuse_misfit(host: HostConfig, own: Row, seated: Sequence[Row]) -> None:
+def _refuse_misfit(own: Row, seated: Sequence[Row]) -> None:
     theirs = {row["rules"] for row in seated}
     by_files = any(rules.startswith(BY_FILES) for rules in (own["rules"], *theirs))
-    if own["rules"] not in theirs and (by_files or host.keep_log != name_of(own["rules"])):
+    # One host with our version is not enough: it may have got that while the log was empty, with nobody's word for it.
+    mixed = any(row["rules"] != own["rules"] and _may_be_used(row) and not row.get("accepted") for row in seated)
+    unknown = own["rules"] not in theirs
+    if unknown if by_files else (unknown or mixed) and not own["accepted"]:
         what = "the cluster runs another version of the service, or replicates other files"
         other_way = "" if by_files else f"; if its version answers old requests alike, {how_to_accept(own['rules'])}"
         raise Misuse(what, f"give this host the same{other_way}")
@@ -92,7 +94,7 @@ def _refuse_misfit(host: HostConfig, own: Row, seated: Sequence[Row]) -> None:
             raise Misuse(f"the cluster orders by {consensus}", "give this host the same `consensus`")
         if (storage := row.get("storage", own["storage"])) != own["storage"]:
             raise Misuse(f"the cluster's storage is {storage}", "give this host the same `storage`")
-        if 0 < len(row["hosts"]) < 3 and host.name not in row["hosts"]:
+        if 0 < len(row["hosts"]) < 3 and own["host"] not in row["hosts"]:
             what = f"{row['host']} does not list this host, so it would found a second cluster if it lost its disk"
             raise Misuse(what, NEW_SETTINGS)
 

@@ -16,6 +16,7 @@ from outlive.config import RunConfig
 from outlive.errors import OutliveError
 from outlive.ops import client
 from outlive.ops.checks import Finding, Level, finding
+from outlive.ops.hosts.settings import accepts
 from outlive.transport.tls import Credentials
 
 Row = dict[str, Any]
@@ -62,12 +63,14 @@ class Others:
             why = error.what if isinstance(error, OutliveError) else f"no answer at port {self._run.admin_port}"
             return {"host": host, "state": "silent", "why": why}
 
-    async def check(self, hosts: Iterable[str], cluster: str = "", away: Level = "failure") -> list[Finding]:
-        """Check that these hosts can be reached, and agree with this one in cluster, clock and version."""
-        each = await asyncio.gather(*(self._check(host, cluster, away) for host in hosts))
+    async def check(
+        self, hosts: Iterable[str], cluster: str = "", rules: str = "", away: Level = "failure"
+    ) -> list[Finding]:
+        """Check that these hosts can be reached, and agree with this one in cluster, clock and versions."""
+        each = await asyncio.gather(*(self._check(host, cluster, rules, away) for host in hosts))
         return [one for found in each for one in found]
 
-    async def _check(self, host: str, cluster: str, away: Level) -> list[Finding]:
+    async def _check(self, host: str, cluster: str, rules: str, away: Level) -> list[Finding]:
         row, name = await self._row(host, "/status", ASK_SECONDS_MAX), f"peer {host}"
         if "seat" not in row:
             why = row.get("why", "it is not run by `outlive serve`")
@@ -81,8 +84,16 @@ class Others:
         return [
             finding(f"{name} clock", f"{apart:+.1f} s from ours", "run NTP on both", ok=near, otherwise="failure"),
             finding(f"{name} version", version, f"we have {__version__}: use one version", ok=version == __version__),
+            *self._other_service(name, row, rules),
             *await asyncio.gather(*(_port(host, port) for port in ports if row["state"] != "joining")),
         ]
+
+    def _other_service(self, name: str, row: Row, rules: str) -> list[Finding]:
+        """Two versions may answer writes alike, and store them differently. In a deploy the operator has denied it."""
+        if not rules or row["rules"] == rules:
+            return []
+        level: Level = "warning" if row.get("accepted") or accepts(self._run, rules) else "failure"
+        return [Finding(f"{name} service", level, "another version than here", "give all hosts the same")]
 
 
 def _hint(why: str) -> str:

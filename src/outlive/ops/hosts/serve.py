@@ -71,8 +71,9 @@ class Host:
             if not self._seat.replica:
                 self._put_aside("app", "place")  # a `contract` service would be believed, with another history
             self._layout, self._served = settings.lay_out(self._run, self._seat)
-        self._facts = {"version": __version__, "rules": self._served.rules, "hosts": self._run.host.hosts}
+        self._facts: Row = {"version": __version__, "rules": self._served.rules, "hosts": self._run.host.hosts}
         self._facts |= {"consensus": self._run.consensus, "storage": self._run.storage}
+        self._facts |= {"accepted": settings.accepts(self._run, self._served.rules)}
 
     async def live(self) -> int:
         """Join if need be, and serve."""
@@ -105,8 +106,7 @@ class Host:
     async def _take_seat(self) -> SidecarConfig:
         while not self._seat.replica:
             await self._try_to_join()
-        accepted = self._run.host.keep_log == settings.name_of(self._served.rules)
-        if not accepted and settings.has_changed(self._served, self._data):
+        if not self._facts["accepted"] and settings.has_changed(self._served, self._data):
             await self._wait_until_unused()
         known_as = split_address(self._seat.peers[str(self._seat.replica)])[0]
         if known_as != self._run.host.name:
@@ -122,7 +122,7 @@ class Host:
         try:
             if self._pods is not None:
                 self._hosts = await self._pods.hosts()
-            seat = await joining.try_to_join(self._seat, self._run.host, self._hosts, self._others)
+            seat = await joining.try_to_join(self._seat, self._run.host.name, self._hosts, self._others)
             if self._pods is not None and seat.replica == 1:  # it is about to found the cluster
                 await self._pods.refuse_resting_claims(len(seat.founders))
         except OutliveError as error:
@@ -187,7 +187,7 @@ class Host:
         here = await asyncio.to_thread(lambda: [*checks.of_machine(self._run)])
         if self._pods is None and (unlisted := sorted({*others} - {*self._hosts})):
             here.append(Finding("settings", "warning", f"host.hosts lacks {', '.join(unlisted)}", NEW_SETTINGS))
-        return here + await self._others.check(others, self._seat.cluster)
+        return here + await self._others.check(others, self._seat.cluster, self._served.rules)
 
     async def _watch(self) -> None:
         """Log what the checks find, once each. Nobody may think of asking the doctor."""

@@ -22,6 +22,7 @@ from outlive.errors import IdentityRefused, Misuse
 from outlive.ops import layout
 from outlive.ops.hosts.seat import FILE, Seat
 from outlive.ops.layout import Layout
+from outlive.ops.procs import OWN, may_show_home
 from outlive.ops.project import WORK, Project
 from outlive.ops.version import Stopped, Version, drop_place
 from outlive.storage import Identity
@@ -50,6 +51,11 @@ class Served(msgspec.Struct, frozen=True):
 def name_of(rules: str) -> str:
     """Return what `host.keep_log` has to say for these rules to be accepted."""
     return "v" + blake2b(os.fsencode(rules), digest_size=4).hexdigest()
+
+
+def accepts(run: RunConfig, rules: str) -> bool:
+    """Say whether the operator has vouched for these rules at this host."""
+    return run.host.keep_log == name_of(rules)
 
 
 def how_to_accept(rules: str) -> str:
@@ -95,7 +101,9 @@ def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
     files = layout.files_directory(run)
     if mounted and not (os.path.isdir(mounted) and (home / WORK).is_dir() and (home / WORK).samefile(mounted)):
         raise Misuse(f"{home / WORK} is not mounted at {mounted} - host.mounted", "nothing there would be replicated")
-    project = None if _runs_in_place(run) else Project(here, large=run.copy, files=files)
+    may_mount = files == here and may_show_home()
+    linked = OWN if may_mount else None
+    project = None if _runs_in_place(run) else Project(here, large=run.copy, files=files, linked=linked)
     layout.refuse_unreached_files(run, project)
     digests = project.copy(home / "project.new") if project else {}
     known_as = mounted or (project and ("." if project.whole else project.link_to_files)) or "{files}"
@@ -104,7 +112,7 @@ def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
     if project is not None:
         remove_tree(home / "project")
         (home / "project.new").rename(home / "project")
-    return Layout(home, home, project, home / "project"), served
+    return Layout(home, home, project, home / "project", may_mount=may_mount), served
 
 
 def _admit(run: RunConfig, seat: Seat, now: Served, data: Path) -> None:
@@ -113,7 +121,7 @@ def _admit(run: RunConfig, seat: Seat, now: Served, data: Path) -> None:
     if before.rules != now.rules and not _is_unused(run, seat, data):
         if bool(before.files) != bool(now.files):
             raise IdentityRefused(f"the log here is of the other way to replicate - {data}", "set files as before")
-        if run.host.keep_log != name_of(now.rules):
+        if not accepts(run, now.rules):
             raise _changed(before, now, data)
     if before != now:
         drop_place(data.parent, data.with_name("project"))
