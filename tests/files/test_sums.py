@@ -6,6 +6,7 @@ import asyncio
 import os
 import shutil
 import sys
+import zlib
 from collections import defaultdict
 from pathlib import Path
 
@@ -85,6 +86,14 @@ def test_slices_hold_all_that_is_there(size: int, tmp_path: Path, monkeypatch: p
             flip(image.files / name, at)
             differing = [path for old, new in zip(before, after, strict=True) for path in old if old[path] != new[path]]
             assert differing == [os.fsencode(name)]
+
+
+def test_an_outdated_page_that_ends_in_its_own_checksum_differs(tmp_path: Path) -> None:
+    found = []
+    for page in (b"balance=100", b"balance=  7"):
+        (tmp_path / "pages").write_bytes(page + zlib.crc32(page).to_bytes(4, "little"))
+        found.append(slices(tmp_path))
+    assert found[0] != found[1]
 
 
 def test_rights_count_but_for_those_of_the_owner(tmp_path: Path) -> None:

@@ -12,9 +12,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import os
 import stat
-import zlib
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -167,7 +167,7 @@ def sum_whole(root: Path) -> dict[Path, int]:
     paths = [*_paths(root, [])]
     sums = [_sum(root, path, 0, limits.COUNTER_MAX)[0] for path in paths]
     step = len(paths) // WHOLE_SUMS_MAX + 1
-    return {paths[at]: zlib.crc32(repr(sums[at : at + step]).encode()) for at in range(0, len(paths), step)}
+    return {paths[at]: _short_hash(sums[at : at + step]) for at in range(0, len(paths), step)}
 
 
 def _paths(root: Path, first: list[bytes], folder: Path = b"") -> Iterator[Path]:
@@ -198,15 +198,22 @@ def _sum(root: Path, path: Path, at: int, most: int) -> tuple[int, int, int]:
             summed, end = _sum_bytes(place, at, most)
             size = found.st_size
         else:
-            summed, end, size = zlib.crc32(os.readlink(place) if stat.S_ISLNK(found.st_mode) else b""), 0, 0
-    return zlib.crc32(repr((path, stat.S_IFMT(found.st_mode), rights, size)).encode(), summed), end, size
+            summed, end, size = os.readlink(place) if stat.S_ISLNK(found.st_mode) else b"", 0, 0
+    return _short_hash((path, stat.S_IFMT(found.st_mode), rights, size, summed)), end, size
 
 
-def _sum_bytes(file: bytes, at: int, most: int) -> tuple[int, int]:
-    """Return the sum of a part of a file, and where that ends."""
-    summed, end = 0, at + most
+def _sum_bytes(file: bytes, at: int, most: int) -> tuple[bytes, int]:
+    """Return the hash of a part of a file, and where that ends.
+
+    A CRC won't do: it is the same for all pages that end in their own, so an outdated page would pass.
+    """
+    summed, end = hashlib.sha256(), at + most
     with opened(file, os.O_RDONLY) as descriptor:
         while at < end and (chunk := os.pread(descriptor, min(_CHUNK_BYTES, end - at), at)):
-            summed = zlib.crc32(chunk, summed)
+            summed.update(chunk)
             at += len(chunk)
-    return summed, at
+    return summed.digest(), at
+
+
+def _short_hash(value: object) -> int:
+    return int.from_bytes(hashlib.sha256(repr(value).encode()).digest()[:8])
