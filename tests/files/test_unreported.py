@@ -8,8 +8,12 @@ from pathlib import Path
 
 import lmdb
 import pytest
+from structlog.testing import capture_logs
 from tests.files.pair import Make, Pair
 from tests.files.test_image import tree
+
+from outlive.files.capture import MISSED
+from outlive.files.unreported import OPENED_MAX
 
 
 def old_note(root: Path) -> None:
@@ -46,6 +50,44 @@ def test_a_mapping_that_comes_and_goes_between_two_looks_is_found(make: Make) ->
     pair.look()
     pair.capture.unreported.find_open()
     assert not pair.capture.unreported.open
+
+
+@pytest.mark.parametrize("others", [0, OPENED_MAX + 1])
+def test_a_write_that_is_under_way_is_found(make: Make, others: int) -> None:
+    """Another thread can answer with its first bytes, long before the kernel tells of it."""
+
+    def notes(root: Path) -> None:
+        old_note(root)
+        for number in range(others):
+            (root / f"{number}").touch()
+
+    pair = make(notes)
+    for number in range(others):
+        (pair.root / f"{number}").read_bytes()
+    with (pair.root / "note").open("r+b") as file:
+        with mmap.mmap(file.fileno(), 0) as memory:  # as silent as a write that has not ended
+            memory[:] = b"two"
+        assert not pair.capture.idle
+        with capture_logs() as said:
+            pair.look()
+        assert not said, "it was found in time"
+    pair.look()
+    assert tree(pair.image.files) == tree(pair.root)
+    assert pair.capture.idle is not bool(others)
+    pair.capture.unreported.find_open()
+    assert pair.capture.idle
+
+
+def test_a_change_that_shows_only_because_somebody_read_the_file_was_missed(make: Make, tmp_path: Path) -> None:
+    pair = make(old_note)
+    (tmp_path / "outside").hardlink_to(pair.root / "note")
+    pair.capture.suspects.add(b"note")
+    pair.look()
+    (tmp_path / "outside").write_text("two")
+    assert pair.capture.seems_different(b"note")
+    with capture_logs() as said:
+        assert_found(pair)
+    assert [line["event"] for line in said] == [MISSED]
 
 
 def test_a_mapping_may_replace_one_of_the_same_size_whose_file_was_deleted(make: Make) -> None:

@@ -4,8 +4,8 @@
 - `own` has the user's files brought in, or refused. `first_image` decides whose, if replicas have different ones.
 - `mirror` keeps the `image` of the files like the log, at every replica, and `sums` tell whether it is the same there.
 - `executor` has the service executed at one of them. `capture` looks at what it has written: `watch` names the files,
-  `compare` reads any of them, `sqlite` and `appends` know two kinds better. From its `open_files`, `unreported` finds
-  the writes that `watch` can't see, and `strays` those outside the directory.
+  `compare` reads any of them, `sqlite` and `appends` know two kinds better. From its `open_files` and `opens`,
+  `unreported` finds the writes that `watch` can't see, and `strays` those outside the directory.
 - A replica that missed more than the log holds gets a whole image by `catch_up`.
 - Clients come in at the `front`, each by a `door`, or by an `http_door` that follows their `exchanges`. What they are
   answered waits at the `gate`. A replica in `isolation` has none of them wait for ever.

@@ -3,8 +3,8 @@
 The service stands still for it, so what is found is the directory at one instant. Nothing is lost between two looks:
 the kernel has told of each write before it returned, and so before any answer that follows it.
 
-The exceptions are writes by `mmap` or Linux AIO, which `unreported` finds. As a last resort all files are looked
-through now and then, beside the service, and what `seems_different` is compared at the next look.
+The exceptions are writes by `mmap` or Linux AIO, and those under way, which `unreported` finds. As a last resort all
+files are looked through now and then, beside the service, and what `seems_different` is compared at the next look.
 
 Files are compared with the image, block by block. That is always right, and takes as long as the file is large. A file
 that was renamed is compared with what the image has under the former name. Which that is, the inode tells; if it is
@@ -31,6 +31,7 @@ from outlive.files.changes import Change, File, Folder, Gone, Link, Moved, Path,
 from outlive.files.compare import differences
 from outlive.files.contents import CHANGED, is_left_out, is_too_long, rights_of
 from outlive.files.open_files import Pids
+from outlive.files.opens import ANY
 from outlive.files.sqlite import LOG, WalFollower, follow, uses_log
 from outlive.files.unreported import Unreported
 from outlive.files.watch import Watch
@@ -89,7 +90,8 @@ class Capture:
     @property
     def idle(self) -> bool:
         """Whether nothing has changed since the last look."""
-        if self.suspects or self._mapped or not self._watch.idle:
+        self.unreported.on_opened(self._watch.opens.read())
+        if self.suspects or self._mapped or not self._watch.idle or ANY in self.unreported.polled:
             return False
         # The kernel is asked again: a mapping that has ended meanwhile shows there, as a file that was closed.
         return not (self.unreported.mapped() or self._modified()) and self._watch.idle
@@ -184,17 +186,18 @@ class Capture:
         return changed
 
     def _add_unreported(self, changed: dict[Path, bool]) -> set[Path]:
-        """Add what may have changed without an event. Return the suspects that nothing else has named."""
+        """Add what may have changed without an event. Return those where a change would have been missed."""
         if self._watch.moved or any(named and path not in self._watch.closed for path, named in changed.items()):
             self.unreported.reset()  # a file may have been mapped elsewhere, and then moved in
         was_mapped, self._mapped = self._mapped, self.unreported.mapped()
-        unreported = was_mapped | self._mapped | (self._modified() - changed.keys())
+        modified = self._modified() - changed.keys() - was_mapped - self._mapped
+        unreported = was_mapped | self._mapped | modified
         suspects, self.suspects = self.suspects, set()
         for database in suspects:
             if follower := self._logs.pop(database + LOG, None):
                 follower.close()
                 unreported |= {database, database + LOG}
-        untold = suspects - changed.keys() - unreported
+        untold = (suspects - changed.keys() - unreported) | self.unreported.not_open(modified)
         for path in {*unreported, *suspects, *self._watch.closed, *filter(changed.get, changed)}:
             changed.setdefault(path, False)
             self._appends.forget(path)
@@ -203,8 +206,8 @@ class Capture:
     def _modified(self) -> set[Path]:
         """Return the open files whose modification time has moved since they were looked at."""
         modified = set()
-        for path in tuple(self.unreported.open):
-            if path in self._known and not self._is_followed(path):
+        for path in self.unreported.polled:
+            if self._is(stat.S_IFREG, path) and not self._is_followed(path):
                 with contextlib.suppress(OSError):  # it is gone, which the kernel reports
                     if os.lstat(self._root + b"/" + path).st_mtime_ns != self._known[path].modified:
                         modified.add(path)

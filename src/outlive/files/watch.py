@@ -14,6 +14,7 @@ from inotify_simple import INotify, flags
 from outlive.errors import Misuse
 from outlive.files.changes import Path
 from outlive.files.contents import CHANGED, is_too_long
+from outlive.files.opens import Opens
 
 log = structlog.get_logger(room="files")
 
@@ -22,7 +23,7 @@ _NAMED = _ARRIVED | flags.DELETE | flags.MOVED_FROM
 _WANTED = _NAMED | flags.MODIFY | flags.ATTRIB | flags.CLOSE_WRITE | flags.ONLYDIR | flags.DONT_FOLLOW
 
 NO_WATCH = "the kernel watches no more directories: each answer waits until all files of the others are compared"
-MORE_WATCHES = "raise fs.inotify.max_user_watches: it takes one for each directory of the service"
+MORE_WATCHES = "raise fs.inotify.max_user_watches: it takes two for each directory of the service"
 
 
 class Watch:
@@ -32,7 +33,7 @@ class Watch:
         self._name = root
         self._root = os.path.realpath(root)
         try:
-            self._notify = INotify(nonblocking=True)
+            self._notify, self.opens = INotify(nonblocking=True), Opens()
         except OSError as error:
             what = f"the kernel tells nobody else of changed files: {error.strerror}"
             raise Misuse(what, "raise fs.inotify.max_user_instances") from error
@@ -67,6 +68,7 @@ class Watch:
     def close(self) -> None:
         """Watch no more."""
         self._notify.close()
+        self.opens.close()
         self._close_top()
 
     def _close_top(self) -> None:
@@ -100,6 +102,7 @@ class Watch:
         """Have the kernel tell of a directory, or note that it does not."""
         try:
             self._directories[self._notify.add_watch(place, _WANTED)] = directory
+            self.opens.add(place, directory)
         except OSError as error:
             if error.errno != errno.ENOSPC:
                 raise

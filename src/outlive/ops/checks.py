@@ -118,7 +118,7 @@ def _open_files(run: RunConfig) -> Finding:
 
 def _watches(files: Path) -> Finding:
     most = int(Path("/proc/sys/fs/inotify/max_user_watches").read_text())
-    needed = sum(1 for _ in os.walk(files))
+    needed = 2 * sum(1 for _ in os.walk(files))
     hint = "raise fs.inotify.max_user_watches"
     return finding("inotify watches", f"{needed:,} of {most:,} are needed", hint, ok=2 * needed <= most)
 
