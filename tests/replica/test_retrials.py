@@ -10,9 +10,9 @@ from tests.replica.parts import command, until
 from tests.replica.three import ONE, THREE, TWO, Three
 
 from outlive import limits
-from outlive.replica.answers import DIGEST_BYTES, UNKNOWN, without_fields
+from outlive.replica.answers import DIGEST_BYTES, NOT_EXECUTED, UNKNOWN, without_fields
 from outlive.replica.majority import RETRIED
-from outlive.replica.notes import Resume
+from outlive.replica.notes import Resume, SetAside
 from outlive.replica.retrials import Retrial
 from outlive.replica.sessions import SessionTable
 from outlive.types import Outcome, ReplicaId
@@ -125,3 +125,46 @@ async def test_copies_that_still_differ_refuse_writes_because_of_the_same_comman
         execute_anew(resumed, me, b"%d" % me)
     await until(lambda: all(view.agreement.confirmed >= 4 for view in resumed.views.values()))
     assert not any(resumed.troubles.values()), "reads go on"
+
+
+@pytest.fixture
+async def undone(tmp_path: Path) -> Three:
+    """Return copies that agreed on two commands, of which an operator has undone the first, by the third in the log."""
+    three = Three(tmp_path, 2)
+    for me in (ONE, TWO, THREE):
+        three.answer(me, 1)
+        three.answer(me, 2, b"then")
+    await until(lambda: all(view.agreement.confirmed == 2 for view in three.views.values()))
+    three.views[ONE].rulings.tell(SetAside(1))
+    await until(lambda: all(three.troubles.values()))
+    return three
+
+
+def execute_without_the_first(three: Three, me: ReplicaId, status: int) -> None:
+    view = three.views[me]
+    three.troubles[me].clear()
+    view.restart(0, 0, three.orderings[me].membership, SessionTable())
+    view.record(1, command(1), Outcome(502, b"", b""), NOT_EXECUTED, more=False)
+    three.answer(me, 2, b"now", status)
+    verdict = view.heed(3)
+    assert verdict.outcome is not None
+    view.record(3, msgspec.structs.replace(command(3), method=b""), verdict.outcome, verdict.digest, more=False)
+
+
+async def test_copies_are_held_to_what_they_answer_after_a_command_was_undone(undone: Three) -> None:
+    for me in (ONE, TWO, THREE):
+        execute_without_the_first(undone, me, 201)
+    await until(lambda: all(view.agreement.confirmed == 3 for view in undone.views.values()))
+    assert not any(undone.troubles.values())
+    execute_without_the_first(undone, ONE, 401)
+    assert [(trouble.at, trouble.counts, trouble.undone) for trouble in undone.troubles[ONE]] == [(3, True, True)]
+
+
+async def test_copies_that_all_differ_after_a_command_was_undone_refuse_writes(undone: Three) -> None:
+    for me in (ONE, TWO, THREE):
+        execute_without_the_first(undone, me, 200 + me)
+    await until(lambda: all(view.rulings.halting for view in undone.views.values()))
+    sessions = SessionTable()
+    undone.views[ONE].rulings.remember(3, SetAside(1), sessions, 0)
+    assert sessions.halt is not None
+    assert (sessions.halt.index, sessions.halt.since) == (3, 1)

@@ -107,6 +107,43 @@ def test_no_copy_serves_without_what_was_written_under_a_session_that_has_expire
             assert reader.ask("GET", "/numbers").status == 503
 
 
+def test_a_form_that_leads_to_the_login_page_in_a_replay_takes_one_copy_away(services: Services) -> None:
+    lottery, valid_until = services.uvicorn("lottery"), time.time() + 4
+    with PersistentClient(lottery.urls()) as client:
+        assert client.write(f"/forms?number=7&valid_until={valid_until}", None).headers["location"] == "/numbers"
+        lottery.settled()
+        eventually(lambda: time.time() > valid_until, 10, "the session has expired")
+        lottery.kill("r3", "app")
+        (letter,) = eventually(lambda: letters(lottery), 60, "it is named")
+        assert letter["cause"] == "alone"
+        assert add(client, 8).status == 201
+    assert lottery.replica("r3").state != "ready"
+
+
+def test_copies_with_a_later_snapshot_begin_before_the_request_like_the_others(
+    services: Services, tmp_path: Path
+) -> None:
+    """No drill is held, so all snapshots count as proven. Those of r1, r2 and r3 are at 30, 10 and 20."""
+    (project := services.project("lottery.py")).joinpath("outlive.toml").write_text("snapshot.drill = false")
+    lottery = services.start(
+        (*UVICORN, "lottery:app"), "--snapshot", "http", "--snapshot-entries", "30", project=project
+    )
+    (odds := tmp_path / "odds").write_text("1")
+    with PersistentClient(lottery.urls()) as client:
+        for number in range(22):
+            path = f"/stakes?stake_file={odds}" if number == 14 else f"/numbers?number={number}"
+            assert client.write(path, None).status == 201
+        eventually(lambda: [*lottery.data_dir.glob("r3/data/snapshots/*.snapshot")], 20, "r3 has a snapshot")
+        odds.write_text("2")
+        lottery.kill("r2", "app")
+        letter = eventually(partial(halting_letter, lottery, "body"), 60, "writes are refused")
+        assert deadletter(lottery, "drop", str(letter["index"])).returncode == 0
+        eventually(lambda: add(client, 99).status == 201, 60, "writes go on")
+    lottery.settled()
+    one, *others = states(lottery, "/numbers")
+    assert others == [one, one]
+
+
 def test_a_loss_can_be_accepted_after_another_answer_to_the_same_request_was(
     services: Services, tmp_path: Path
 ) -> None:

@@ -149,8 +149,14 @@ def may_be_transient(agreed: bytes, ours: bytes) -> bool:
     return theirs < 400 <= status or theirs < 500 <= status or status == 503 != theirs
 
 
-def is_undone(agreed: bytes, ours: bytes) -> bool:
-    """Say whether what had succeeded has another status now. Even 200 for 201 may mean that nothing was created."""
+def is_undone(agreed: bytes, ours: bytes, parts: Iterable[str]) -> bool:
+    """Say whether what had succeeded has another status now. Even 200 for 201 may mean that nothing was created.
+
+    A form is answered with a redirect either way, to the login page if it was refused. `parts` name what `ours` has.
+    """
+    if 300 <= _code(agreed) == _code(ours) < 400:
+        may_be_a_cookie = agreed[8:] == ours[8:] and "set-cookie" in map(str.lower, parts)
+        return not may_be_a_cookie
     return _code(agreed) < 400 and _code(ours) != _code(agreed)
 
 

@@ -89,6 +89,10 @@ class Halts:
                 self._all[place] = halt._replace(ruling=halt.ruling._replace(since=earliest))
         return since
 
+    def ends_before(self, at: Index) -> bool:
+        """Say whether the note at index `at` has had writes go on after copies may have differed."""
+        return any(halt.last == at - 1 and halt.ruling.since for halt in self._all)
+
     def go_on(self, at: Index) -> Ruling:
         """Have the note at index `at` have ended nothing, since the copies differ still; return because of what."""
         ruling = next(halt.ruling for halt in self._all if halt.last == at - 1 and halt.ruling.since)

@@ -39,6 +39,7 @@ from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.letters import Letter, letter, request_line
 from outlive.replica.notes import FOR_EVER, LogAhead, Unrepeatable
 from outlive.replica.peers import PeerChannel
+from outlive.replica.retrials import IN_A_REPLAY
 from outlive.replica.rulings import Rulings
 from outlive.replica.sessions import SessionTable, Verdict
 from outlive.types import Command, Index, Membership, Outcome, ReplicaId, Slot
@@ -77,7 +78,7 @@ class Trouble(NamedTuple):
     body: bytes = b""
     """The body of the request."""
     undone: bool = False
-    """The command succeeded, and has another status now."""
+    """The command succeeded, and has another status now, or redirects elsewhere."""
     parts: dict[str, bytes] = {}  # noqa: RUF012 - nobody changes it
     """Short hashes of the answer's parts."""
 
@@ -119,8 +120,8 @@ class Majority:
         options: MajorityOptions,
     ) -> None:
         self.on_rebuild: Callable[[Trouble], None] = lambda trouble: None
-        self.on_snapshots_doubted: Callable[[Index], None] = lambda last: None
-        """Told up to where snapshots may hold what is not the same everywhere, unless a drill has proven them."""
+        self.on_snapshots_doubted: Callable[[Index, Index], None] = lambda first, last: None
+        """Told which commands all copies execute anew. Earlier snapshots are in doubt too, unless they are proven."""
         self.last_sent: Callable[[], Index] = lambda: self.agreement.executed
         """Returns the last command that the service may have seen."""
         self._doubted: deque[tuple[Index, str]] = deque(maxlen=limits.LETTERS_MAX)
@@ -251,7 +252,8 @@ class Majority:
         # What is left out in the end is no reason to give up.
         counts &= not (is_made_good(agreed, ours) or self.agreement.left_out(index))
         why, transient = differing_part(ours, agreed, parts), may_be_transient(agreed, ours)
-        self.on_rebuild(Trouble(index, why, transient, counts, request, body, is_undone(agreed, ours), parts))
+        undone = is_undone(agreed, ours, parts) or self.rulings.undoes(index)  # no status is known of what that covers
+        self.on_rebuild(Trouble(index, why, transient, counts, request, body, undone, parts))
 
     def disown(
         self,
@@ -265,7 +267,7 @@ class Majority:
     ) -> None:
         """Tell all replicas that the service can't be kept the same: equal commands led to something else."""
         if (retrial := self.rulings.retrials.get(index)) is not None:
-            equal_until, differing = retrial.first - 1, "their answers in a replay"
+            equal_until, differing = retrial.first - 1, IN_A_REPLAY
             if (changed := retrial.changed) is not None:
                 request, body, differing = changed.command.head, changed.command.body, changed.part
         self.rulings.disown(Unrepeatable(self._me, index, request, differing, undone, equal_until, body))
@@ -316,7 +318,7 @@ class Majority:
     def _on_retrial(self, first: Index, last: Index) -> None:
         if first <= self.ahead.trimmed:
             log.warning("old answers are not compared anew", index=first, why="the log begins after them")
-        self.on_snapshots_doubted(last)
+        self.on_snapshots_doubted(first, last)
         self._begin_again(max(first, self.ahead.trimmed + 1), RETRIED)
 
     def _begin_again(self, index: Index, why: str) -> None:

@@ -4,6 +4,8 @@ Where a copy can't give an agreed answer again, the service went by chance, or w
 hold something else than those that are rebuilt, and nobody can be held to the old answers. So when an operator has
 writes go on, all copies are rebuilt from before that command. The note that said so is answered by each with a digest
 of all that it answered since, and a majority has to give the same one, as to any command.
+
+So it is when an operator has a command undone: what came after it may be answered otherwise from then on.
 """
 
 from __future__ import annotations
@@ -13,6 +15,8 @@ from typing import NamedTuple
 
 from outlive.replica.answers import DIGEST_BYTES, UNKNOWN, differing_part, without_fields
 from outlive.types import Command, Index, Outcome
+
+IN_A_REPLAY = "their answers in a replay"
 
 
 class Changed(NamedTuple):

@@ -51,7 +51,7 @@ from outlive.replica.notes import (
     Unrepeatable,
     note_command,
 )
-from outlive.replica.retrials import Retrial
+from outlive.replica.retrials import IN_A_REPLAY, Retrial
 from outlive.replica.sessions import SessionTable
 from outlive.types import Index, ReplicaId
 from outlive.wire import encode_batch, encode_command
@@ -153,6 +153,8 @@ class Rulings:
             ruling = self.of(at)
             if ruling is None or ruling.blamed != note.index:  # else the copies still differ after that
                 sessions.drop(note.index, for_good=note.for_good)
+        elif isinstance(note, SetAside) and (ruling := self.of(at)) is not None and ruling.blamed == at:
+            sessions.keep(Letter(at, ruling.cause, ruling.differing, time_ms, b"", b"", b"", ruling.since))
         elif isinstance(note, Unrepeatable) and (note.again or note.index not in sessions.dealt_with):
             sessions.dealt_with.pop(note.index, None)
             earlier = sessions.letters.get(note.index)  # each copy that fails at the command sends a note
@@ -185,6 +187,10 @@ class Rulings:
     def has_to_answer_anew(self, last: Index) -> bool:
         """Say whether a service that has executed the log up to `last` may hold what came of old answers."""
         return any(retrial.first <= last < retrial.at for retrial in self.retrials.values())
+
+    def undoes(self, at: Index) -> bool:
+        """Say whether the note at index `at` is an operator's word that undoes a command."""
+        return at in self.retrials and not self.halts.ends_before(at)
 
     def never_answers(self, replica: ReplicaId, index: Index) -> bool:
         """Say whether a replica has reported that it never answered a command, and won't."""
@@ -301,7 +307,7 @@ class Rulings:
         self._single: dict[Index, Ruling] = {}
         self.halts = Halts(self._before.letters.values())
         self.retrials: dict[Index, Retrial] = {}
-        """By the index of the note that had writes go on."""
+        """By the index of the note that had writes go on, or undid one."""
         self._dealt_with = {*self._before.dealt_with}
         """Commands of which an operator has said that writes go on."""
         self.unable = {
@@ -317,16 +323,22 @@ class Rulings:
             if not note.answer and note.index in self._suspects and note.index != self._trying:
                 self.report(note.index, note.cause)
         elif isinstance(note, SetAside):
-            if self.of(note.index) is None and note.index not in {*self._before.letters, *self._before.dealt_with}:
-                self.on_snapshots_invalid(note.index, at)  # if it was answered, snapshots since then hold it
-                if note.index <= self._ahead.trimmed:
-                    log.error("a command can't be undone here: the log begins after it", index=note.index, hint=REPLACE)
-                self._set_aside(Ruling(note.index, "operator"))
-                self.on_excused(note.index, at, True)  # later answers may rest on it. Last, for this erases its own
+            self._undo(at, note.index)
         elif isinstance(note, Unrepeatable):
             self._on_unrepeatable(at, note)
         else:
             self._resume(at, note.index, for_good=note.for_good)
+
+    def _undo(self, at: Index, index: Index) -> None:
+        """Set a command aside by an operator's word. What followed may rest on it, so that is answered anew."""
+        # Also for a repeated note: a copy that starts from a snapshot can't tell which one was the first.
+        self.retrials[at] = Retrial(index, at, self._agreement.executed)
+        if self.of(index) is None and index not in {*self._before.letters, *self._before.dealt_with}:
+            self.on_snapshots_invalid(index, at)  # if it was answered, snapshots since then hold it
+            if index <= self._ahead.trimmed:
+                log.error("a command can't be undone here: the log begins after it", index=index, hint=REPLACE)
+            self._set_aside(Ruling(index, "operator"))
+            self.on_excused(index, at - 1, True)  # last, for this erases its own answer
 
     def _on_unrepeatable(self, at: Index, note: Unrepeatable) -> None:
         """Decide what follows when a copy can't give an agreed answer again.
@@ -379,7 +391,9 @@ class Rulings:
         reports = self._reports[index].values()
         if not electorates or self.of(index) is not None or any(_may_be_answered(one, reports) for one in electorates):
             return
-        if index in self.retrials:
+        if self.undoes(index):
+            self._set_aside(Ruling(index, "differs", IN_A_REPLAY, self.retrials[index].first))
+        elif index in self.retrials:
             ruling = self.halts.go_on(index)
             self._dealt_with.discard(ruling.blamed)
             log.error("copies still differ", index=ruling.blamed, differing=ruling.differing)

@@ -208,9 +208,12 @@ class Copy:
         store.drop(first, last)
         self.recovery.distrust(first, last)
 
-    def _drop_unproven(self, store: SnapshotStore, last: Index) -> None:
-        """Use none of the snapshots up to `last` again that hold what only this copy may."""
-        self._drop_snapshots(store, store.proven_index + 1, last)
+    def _drop_unproven(self, store: SnapshotStore, first: Index, last: Index) -> None:
+        """Use none of the snapshots up to `last` again that hold what only this copy may.
+
+        From `first` on even a proven one does: copies that start before it may come to something else.
+        """
+        self._drop_snapshots(store, min(first, store.proven_index + 1), last)
 
     def _keep_single_use(self) -> None:
         """Remember how the service treats connections: the next start would learn it by another rebuild."""

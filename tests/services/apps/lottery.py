@@ -49,6 +49,13 @@ async def admit(number: float, valid_until: float):
     return {"count": len(numbers)}
 
 
+@app.post("/forms")
+async def take_form(number: float, valid_until: float):
+    valid = time.time() <= valid_until
+    numbers.extend([number] * valid)
+    return Response(status_code=302, headers={"Location": "/numbers" if valid else "/login"})
+
+
 @app.post("/bets", status_code=201)
 async def bet(number: float, odds_file: str, response: Response):
     """Goes by what is outside the service."""
@@ -58,6 +65,12 @@ async def bet(number: float, odds_file: str, response: Response):
     else:
         numbers.append(number)
     return {"odds": odds}
+
+
+@app.post("/stakes", status_code=201)
+async def stake(stake_file: str):
+    numbers.append(float(await asyncio.to_thread(Path(stake_file).read_text)))
+    return {"stake": numbers[-1]}
 
 
 @app.post("/sealed-draws", status_code=201)
