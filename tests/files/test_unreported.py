@@ -71,11 +71,23 @@ def test_a_write_that_is_under_way_is_found(make: Make, others: int) -> None:
         with capture_logs() as said:
             pair.look()
         assert not said, "it was found in time"
+        # Among too many, the stop lets a real write end, and the kernel tells of it. It never does of a mapping.
+        assert others or tree(pair.image.files) == tree(pair.root)
     pair.look()
-    assert tree(pair.image.files) == tree(pair.root)
     assert pair.capture.idle is not bool(others)
     pair.capture.unreported.find_open()
     assert pair.capture.idle
+
+
+def test_another_name_of_a_file_that_was_written_was_not_missed(make: Make) -> None:
+    pair = make(old_note)
+    (pair.root / "other").hardlink_to(pair.root / "note")
+    pair.look()
+    assert not pair.capture.seems_different(b"other")
+    (pair.root / "note").write_text("two")
+    with capture_logs() as said:
+        assert_found(pair)
+    assert not said
 
 
 def test_a_change_that_shows_only_because_somebody_read_the_file_was_missed(make: Make, tmp_path: Path) -> None:

@@ -20,6 +20,7 @@ from outlive.replica.apply import Applied, Mark
 from outlive.replica.checkpoints import Schedule
 from outlive.replica.drivers import Sink
 from outlive.replica.kept_ledger import KeptLedger
+from outlive.replica.retrials import Retrial
 from outlive.replica.sessions import SessionTable
 from outlive.storage.snapshots import Snapshot
 from outlive.types import Batch, Membership, ReplicaId, founding
@@ -183,6 +184,18 @@ async def test_nothing_goes_to_the_service_while_its_state_is_taken(gated: Copy,
     assert gated.keeper.bodies() == bodies(1, 18)
     await gated.has_snapshot(10)
     assert len(SessionTable.load(gated.store.held[0].sessions())) == 10
+
+
+async def test_none_is_taken_among_commands_that_are_answered_anew(gated: Copy, gate: Gate) -> None:
+    gate.open.set()
+    gated.run()
+    await gated.ready(0)
+    gated.applier.majority.rulings.retrials[15] = Retrial(5, 15, 0)
+    gated.deliver(*range(1, 15))
+    await gated.ready(14)
+    assert not gate.entered.is_set()
+    gated.deliver(*range(15, 21))
+    await gated.has_snapshot(20)
 
 
 async def test_an_answer_that_leads_to_a_call_does_not_disturb_it(gated: Copy, gate: Gate) -> None:

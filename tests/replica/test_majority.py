@@ -148,7 +148,7 @@ async def test_all_that_refuses_writes_is_taken_over_from_a_snapshot(tmp_path: P
         sessions.keep(letter(index, command(index), "differs", "body"))
     view = three.start(ONE, 2, sessions)
     view.rulings.tell(Resume(1))
-    view.rulings.tell(SetAside(3))
+    view.rulings.tell(SetAside(3, retried=True))
     await until(lambda: view.ahead.known == 5)
     ruling = view.rulings.of(5)
     assert ruling is not None

@@ -119,7 +119,7 @@ async def test_a_command_that_is_set_aside_behind_the_end_is_passed_over(drilled
         await (hang if request.body == b"10" else drilled.service.serve)(request, writer)
 
     drilled.service.answer = hang_at_10
-    word = note_command(SetAside(10), b"n" * 16, 0, 0)
+    word = note_command(SetAside(10, retried=True), b"n" * 16, 0, 0)
     drilled.ordering.log += [batch_of(command(END + 1)), batch_of(word), batch_of(command(END + 2))]
     assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
     assert drilled.process.lives[-1][-1] == b"%d" % END, "it stands still where the later snapshot was taken"

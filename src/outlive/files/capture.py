@@ -118,8 +118,10 @@ class Capture:
         self._room = limits.UNSHIPPED_BYTES_MAX
         changed = self._changed()
         still_open = changed.keys() - self._watch.closed
+        reported = {*changed}
         untold = self._add_unreported(changed)
         there, named = self._find(changed), {*changed}
+        untold -= self._other_names(reported, there)
         changed |= dict.fromkeys(self._other_names(changed, there), False)
         closed = self._watch.closed | self._other_names(self._watch.closed, there)
         changes: list[Change | Unread] = [*self._read_logs(changed, closed)]

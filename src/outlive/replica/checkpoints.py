@@ -124,8 +124,8 @@ class Checkpoints:
         self._applier.holds += 1  # what is ordered from now on is for the next start
         if not (self._halted or (self._store.held and self._store.held[0].index == applied)):
             self._begin(self._applier.stretch)
-            assert self._task is not None
-            await self._task
+            if self._task is not None:
+                await self._task
 
     @property
     def _halted(self) -> bool:
@@ -133,7 +133,10 @@ class Checkpoints:
         return self._applier.sessions.halt is not None or self._applier.majority.rulings.halting is not None
 
     def _begin(self, stretch: int) -> None:
-        if self._halted or self._applier.until != FOR_EVER:  # or while it is looked into why the service ends
+        in_inquest = self._applier.until != FOR_EVER
+        # A copy that started from the middle of a retrial would be held to none of its answers.
+        in_retrial = self._applier.majority.rulings.has_to_answer_anew(self._applier.applied)
+        if self._halted or in_inquest or in_retrial:
             self._applier.resume(stretch)
         elif not self.under_way:
             self._task = asyncio.create_task(self._take(self._applier.facts(), stretch))

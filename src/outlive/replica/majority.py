@@ -78,7 +78,7 @@ class Trouble(NamedTuple):
     body: bytes = b""
     """The body of the request."""
     undone: bool = False
-    """The command succeeded, and has another status now, or redirects elsewhere."""
+    """The command succeeded, and has another status now, or is another redirect."""
     parts: dict[str, bytes] = {}  # noqa: RUF012 - nobody changes it
     """Short hashes of the answer's parts."""
 

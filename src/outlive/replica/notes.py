@@ -40,6 +40,8 @@ class SetAside(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """An operator's decision about a command of which too few replicas know enough."""
 
     index: Index
+    retried: bool = False
+    """What follows the command is compared anew (see `retrials`). Notes of earlier builds have no such answer."""
 
 
 class Unrepeatable(msgspec.Struct, frozen=True, array_like=True, tag=2):

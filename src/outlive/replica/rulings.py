@@ -323,6 +323,8 @@ class Rulings:
             if not note.answer and note.index in self._suspects and note.index != self._trying:
                 self.report(note.index, note.cause)
         elif isinstance(note, SetAside):
+            if note.retried:  # also if it is repeated: a copy that starts from a snapshot can't tell the first one
+                self.retrials[at] = Retrial(note.index, at, self._agreement.executed)
             self._undo(at, note.index)
         elif isinstance(note, Unrepeatable):
             self._on_unrepeatable(at, note)
@@ -331,8 +333,6 @@ class Rulings:
 
     def _undo(self, at: Index, index: Index) -> None:
         """Set a command aside by an operator's word. What followed may rest on it, so that is answered anew."""
-        # Also for a repeated note: a copy that starts from a snapshot can't tell which one was the first.
-        self.retrials[at] = Retrial(index, at, self._agreement.executed)
         if self.of(index) is None and index not in {*self._before.letters, *self._before.dealt_with}:
             self.on_snapshots_invalid(index, at)  # if it was answered, snapshots since then hold it
             if index <= self._ahead.trimmed:

@@ -179,7 +179,7 @@ def test_a_version_that_one_host_got_before_the_first_request_is_named_and_does_
             writer.goes_on()
         hosts.kill(2, disk=True)
         hosts.start(2, VERSION="2")
-        hosts.says(2, "the cluster runs another version")
+        hosts.says(2, "the hosts run different versions")
     finally:
         hosts.kill(*hosts.processes)
 

@@ -82,14 +82,16 @@ def _refuse_strangers(seat: Seat, me: str, rows: Sequence[Row]) -> None:
 def _refuse_misfit(own: Row, seated: Sequence[Row]) -> None:
     theirs = {row["rules"] for row in seated}
     by_files = any(rules.startswith(BY_FILES) for rules in (own["rules"], *theirs))
-    # One host with our version is not enough: it may have got that while the log was empty, with nobody's word for it.
-    mixed = any(row["rules"] != own["rules"] and _may_be_used(row) and not row.get("accepted") for row in seated)
-    unknown = own["rules"] not in theirs
-    if unknown if by_files else (unknown or mixed) and not own["accepted"]:
+    if own["rules"] not in theirs and (by_files or not own["accepted"]):
         what = "the cluster runs another version of the service, or replicates other files"
         other_way = "" if by_files else f"; if its version answers old requests alike, {how_to_accept(own['rules'])}"
         raise Misuse(what, f"give this host the same{other_way}")
     for row in seated:
+        # Whoever has our version may have got it while the log was empty, with nobody's word for it.
+        vouched_for = by_files or own["accepted"] or row.get("accepted")
+        if row["rules"] != own["rules"] and _may_be_used(row) and not vouched_for:
+            what = f"the hosts run different versions of the service: {row['host']} has another than this one"
+            raise Misuse(what, f"see which has written the log, and give that to all; or {how_to_accept(own['rules'])}")
         if (consensus := row.get("consensus", own["consensus"])) != own["consensus"]:
             raise Misuse(f"the cluster orders by {consensus}", "give this host the same `consensus`")
         if (storage := row.get("storage", own["storage"])) != own["storage"]:
