@@ -21,7 +21,10 @@ class Pair:
         prepare(self.root)
         self.image = Image(home, 0)
         self.image.apply(1, contents(os.fsencode(self.root)))
-        self.capture = Capture(os.fsencode(self.root), os.fsencode(self.image.files), lambda: [os.getpid()])
+        self.shown = home / "shown"
+        """Where the service finds the directory."""
+        root, image, shown = map(os.fsencode, (self.root, self.image.files, self.shown))
+        self.capture = Capture(root, image, lambda: [os.getpid()], shown)
         self.place = 1
 
     def look(self) -> list[Change]:

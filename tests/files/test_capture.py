@@ -358,3 +358,11 @@ def test_an_absolute_link_into_the_directory_leads_into_each_replicas_own(make: 
     (tmp_path / "known-as").symlink_to(pair.root)
     pair.look()
     assert (pair.image.files / "releases" / "current").resolve() == pair.image.files / "releases" / "1"
+
+
+def test_a_link_by_the_path_that_the_service_is_shown_leads_into_each_copy(make: Make) -> None:
+    """In an export it would lead to the user's own directory, and an import would bring that one's old files."""
+    pair = make()
+    (pair.root / "public").symlink_to(pair.shown / "store")
+    pair.look()
+    assert os.readlink(pair.image.files / "public") == "store"

@@ -41,6 +41,14 @@ def test_what_a_link_leads_out_to_comes_in_its_place(own: Path, tmp_path: Path) 
     assert [path for path in (image, *image.rglob("*")) if path.is_symlink()] == [image / "uploads" / "same"]
 
 
+def test_a_linked_database_does_not_come_without_its_log(own: Path, tmp_path: Path) -> None:
+    (tmp_path / "db").write_text("one row")
+    (tmp_path / "db-wal").write_text("all others")
+    (own / "db").symlink_to("../db")
+    with pytest.raises(Misuse, match="log would be left behind"):
+        image_of(own)
+
+
 def test_a_link_to_the_users_own_file_leads_to_the_copy(own: Path) -> None:
     (own / "sub").mkdir()
     (own / "sub" / "link").symlink_to(own / "file")

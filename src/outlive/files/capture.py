@@ -64,10 +64,11 @@ class _Found(NamedTuple):
 
 
 class Capture:
-    """Looks at the directory `root`, which at first holds the same as `image`."""
+    """Looks at the directory `root`, which at first holds the same as `image`. The service may know it as `shown`."""
 
-    def __init__(self, root: bytes, image: bytes, pids: Pids) -> None:
+    def __init__(self, root: bytes, image: bytes, pids: Pids, shown: bytes = b"") -> None:
         self._root = root
+        self._shown = shown or root
         self._image = image
         self._watch = Watch(root)
         self._appends = Appends(root, pids)
@@ -301,7 +302,8 @@ class Capture:
     def _target(self, link: Path) -> bytes:
         """Return where a link leads. At another replica an absolute path would lead back into this one's files."""
         target = os.readlink(place := os.path.join(self._root, link))
-        inside = below(os.fsdecode(target), os.fsdecode(self._root))
+        found = (below(os.fsdecode(target), os.fsdecode(root)) for root in (self._root, self._shown))
+        inside = next((rest for rest in found if rest is not None), None)
         return target if inside is None else os.path.relpath(self._root + os.fsencode(inside), os.path.dirname(place))
 
     def _unchanged_bytes(self, path: Path, found: _Found) -> int:

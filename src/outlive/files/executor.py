@@ -419,7 +419,8 @@ class Executor:
             copy_tree(image, work)
         except OSError as error:
             raise StorageBroken(f"the image can't be copied to {work}: {error}", "see whether there is room") from error
-        self._capture = Capture(os.fsencode(work), os.fsencode(image), self._processes.started)
+        shown = os.fsencode(self._places.shown or "")
+        self._capture = Capture(os.fsencode(work), os.fsencode(image), self._processes.started, shown)
 
     async def _end_service(self) -> None:
         """End the service with all that it has started, and drop what it answered."""

@@ -93,8 +93,16 @@ def _behind(link: Link, above: tuple[bytes, ...]) -> Iterator[FileChange]:
             else:
                 yield msgspec.structs.replace(change, path=os.path.join(link.path, change.path))
     else:
+        _refuse_without_log(place, end)
         for change in contents(*os.path.split(end)):
             yield msgspec.structs.replace(change, path=link.path)
+
+
+def _refuse_without_log(link: bytes, file: bytes) -> None:
+    """Raise Misuse if SQLite keeps some of a database beside the file that a link leads to."""
+    if any(os.path.isfile(file + end) and os.path.getsize(file + end) for end in (b"-wal", b"-journal")):
+        what = f"a link leads to a database whose log would be left behind - {os.fsdecode(link)}"
+        raise Misuse(what, "move the database here with its -wal or -journal, or link its directory")
 
 
 def _end(place: bytes, above: tuple[bytes, ...]) -> bytes | None:
