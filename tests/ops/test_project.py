@@ -171,6 +171,8 @@ def test_variables_lead_into_the_place(project: Path) -> None:
     found = Project(project, large=False)
     assert found.variables(ours, "PLACE", "app") == always | {"PYTHONPATH": "PLACE/src:/lib"}
     assert found.variables({}, "PLACE", "app")["PYTHONPATH"] == "PLACE/src"
+    (project / "node_modules" / "app-root-path").mkdir(parents=True)
+    assert found.variables({}, "PLACE", "app")["APP_ROOT_PATH"] == "PLACE"
 
 
 def test_a_package_that_setuptools_finds_by_a_hook_is_imported_from_the_place(project: Path) -> None:
@@ -211,6 +213,7 @@ def test_paths_into_the_project_lead_into_the_place(tmp_path: Path) -> None:
         f"{tmp_path}/a.b-2/app.py": f"{tmp_path}/a.b-2/app.py",
         f"{tmp_path}/acb/app.py": f"{tmp_path}/acb/app.py",
         f"/mnt{tmp_path}/a.b/app.py": f"/mnt{tmp_path}/a.b/app.py",
+        f"-f{tmp_path}/a.b/entries": "-fPLACE/entries",
         "../lib/app.py": f"{tmp_path}/lib/app.py",
         "app.py": "app.py",
     }.items():

@@ -183,6 +183,21 @@ def test_a_database_is_its_rows_whatever_its_files_look_like(pair: Pair) -> None
     assert pair.of_directories() == []
 
 
+@pytest.mark.parametrize("values", [("abc", b"abc"), (7, 7.0)])
+def test_the_type_of_a_cell_counts(pair: Pair, values: tuple[object, object]) -> None:
+    for place, value in zip(pair.places, values, strict=True):
+        with closing(sqlite3.connect(place / "app.db")) as database, database:
+            database.execute("CREATE TABLE cells (value)").execute("INSERT INTO cells VALUES (?)", (value,))
+    assert pair.of_directories() == [Difference("app.db, table cells", "row 1, column value", CHANCE)]
+
+
+def test_the_mode_of_a_file_counts(pair: Pair) -> None:
+    for place, mode in zip(pair.places, (0o400, 0o644), strict=True):
+        (place / "note").touch()
+        (place / "note").chmod(mode)
+    assert pair.of_directories() == [Difference("note", "its mode", CHANCE)]
+
+
 def test_the_table_and_row_that_differ_are_named(pair: Pair) -> None:
     filled(pair.places[0], ["a", str(uuid.uuid4()), "c"], journal="WAL")
     filled(pair.places[1], ["a", str(uuid.uuid4()), "d"], journal="WAL")

@@ -125,6 +125,8 @@ class Project:
         if imported := [moved(path, self.root, place) for path in self._imported(found)]:
             before = own.get("PYTHONPATH", ours.get("PYTHONPATH"))
             own["PYTHONPATH"] = ":".join([*imported, *([before] if before else [])])
+        if "APP_ROOT_PATH" not in ours and (self.root / "node_modules" / "app-root-path").exists():
+            own["APP_ROOT_PATH"] = place  # or that library goes up from its own place, to the user's project
         # Without the last, Python would write beside the libraries that it imports, which are the user's.
         return own | {"PWD": place, "PYTHONDONTWRITEBYTECODE": "1"}
 
@@ -245,6 +247,8 @@ def moved(text: str, root: Path, place: str) -> str:
 
     The host in a URL is no path, though http://app looks like the project /app.
     """
+    if re.match("-[A-Za-z]/", text):  # a short option, and its value without a space
+        return text[:2] + moved(text[2:], root, place)
     if text.startswith("../"):
         return os.path.normpath(root / text)
     text = ABSOLUTE.sub(lambda path: _without_link(path[0], root), text)

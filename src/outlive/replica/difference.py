@@ -106,6 +106,8 @@ def _of_directories(one: Path, other: Path) -> Iterator[Difference]:
             yield Difference(name, "which only one has" if "" in kinds else "which is another kind of file", CHANCE)
         elif kinds[0] and attributes(one / name) != attributes(other / name):
             yield Difference(name, "its extended attributes", CHANCE)
+        elif kinds[0] and (one / name).lstat().st_mode != (other / name).lstat().st_mode:
+            yield Difference(name, "its mode", CHANCE)
         elif kinds[0] == "file" and (name in databases or not filecmp.cmp(one / name, other / name, shallow=False)):
             yield from _of_files(name, one / name, other / name)
 
@@ -144,6 +146,10 @@ def _of_bytes(name: str, one: Path, other: Path) -> Iterator[Difference]:
 # --- SQLite ----------------------------------------------------------------------------------------------------------
 
 
+class _Text(bytes):
+    """Text that need not be UTF-8, and still can be told from a blob."""
+
+
 def _is_database(path: Path) -> bool:
     if not path.is_file():
         return False
@@ -155,7 +161,7 @@ def _of_databases(name: str, one: Path, other: Path) -> Iterator[Difference]:
     """Yield where the tables differ. Virtual tables are made of others, which are compared."""
     try:
         with closing(sqlite3.connect(one)) as first, closing(sqlite3.connect(other)) as second:
-            first.text_factory = second.text_factory = bytes
+            first.text_factory = second.text_factory = _Text
             schemas = [{*connection.execute(_SCHEMA)} for connection in (first, second)]
             for kind, title, _ in sorted(schemas[0] ^ schemas[1], key=str):
                 yield Difference(f"{name or WHOLE}, {kind.decode()} {title.decode()}", "its definition", CHANCE)
@@ -182,10 +188,10 @@ def _of_rows(table: str, one: sqlite3.Cursor, other: sqlite3.Cursor) -> Iterator
         if row is None or match is None:
             yield Difference(table, "the number of its rows", CHANCE)
             return
-        if row != match:
+        if row != match or [*map(type, row)] != [*map(type, match)]:
             cells = zip((column for column, *_ in one.description), row, match, strict=True)
             for column, ours, theirs in dict.fromkeys(cells):  # a primary key may be the rowid
-                if ours != theirs:
+                if ours != theirs or type(ours) is not type(theirs):
                     yield Difference(table, f"row {number}, column {column}", likely_cause(ours, theirs))
 
 
