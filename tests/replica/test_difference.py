@@ -198,6 +198,14 @@ def test_the_mode_of_a_file_counts(pair: Pair) -> None:
     assert pair.of_directories() == [Difference("note", "its mode", CHANCE)]
 
 
+def test_a_mode_that_differs_hides_no_contents(pair: Pair) -> None:
+    """An operator may have the mode ignored."""
+    for place, mode in zip(pair.places, (0o400, 0o644), strict=True):
+        (place / "note").write_text(f"{mode}")
+        (place / "note").chmod(mode)
+    assert len(pair.of_directories()) == 2
+
+
 def test_the_table_and_row_that_differ_are_named(pair: Pair) -> None:
     filled(pair.places[0], ["a", str(uuid.uuid4()), "c"], journal="WAL")
     filled(pair.places[1], ["a", str(uuid.uuid4()), "d"], journal="WAL")

@@ -168,7 +168,9 @@ class Gate(Passage):
         answers, self._answers = self._answers, []
         self._marks_taken, self._marks = self._marks, []
         self.exit_code_taken, self._exit_code_waits = self._exit_code_waits, False
-        self.barrier_taken, self._barrier = None if self.exit_code_taken else self._barrier, None
+        self.barrier_taken, self._barrier = self._barrier, None
+        if self.exit_code_taken:  # its command did not come by this gate
+            self.barrier_taken = None
         self._last_round = len(answers)
         self.held.clear()
         return answers

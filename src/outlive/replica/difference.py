@@ -104,12 +104,17 @@ def _of_directories(one: Path, other: Path) -> Iterator[Difference]:
         kinds = [_kind(place / name, place) for place in (one, other)]
         if kinds[0] != kinds[1]:
             yield Difference(name, "which only one has" if "" in kinds else "which is another kind of file", CHANCE)
-        elif kinds[0] and attributes(one / name) != attributes(other / name):
-            yield Difference(name, "its extended attributes", CHANCE)
-        elif kinds[0] and (one / name).lstat().st_mode != (other / name).lstat().st_mode:
-            yield Difference(name, "its mode", CHANCE)
-        elif kinds[0] == "file" and (name in databases or not filecmp.cmp(one / name, other / name, shallow=False)):
-            yield from _of_files(name, one / name, other / name)
+        elif kinds[0]:
+            yield from _of_metadata(name, one / name, other / name)
+            if kinds[0] == "file" and (name in databases or not filecmp.cmp(one / name, other / name, shallow=False)):
+                yield from _of_files(name, one / name, other / name)
+
+
+def _of_metadata(name: str, one: Path, other: Path) -> Iterator[Difference]:
+    if attributes(one) != attributes(other):
+        yield Difference(name, "its extended attributes", CHANCE)
+    if one.lstat().st_mode != other.lstat().st_mode:
+        yield Difference(name, "its mode", CHANCE)
 
 
 def _kind(path: Path, root: Path) -> str:

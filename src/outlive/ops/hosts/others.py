@@ -89,7 +89,7 @@ class Others:
         ]
 
     def _other_service(self, name: str, row: Row, rules: str) -> list[Finding]:
-        """Two versions may answer writes alike, and store them differently. In a deploy the operator has denied it."""
+        """Two versions may answer writes alike and store them differently, unless the operator has vouched for one."""
         if not rules or row["rules"] == rules:
             return []
         level: Level = "warning" if row.get("accepted") or accepts(self._run, rules) else "failure"
