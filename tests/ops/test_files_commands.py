@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import mmap
 import os
 import pty
 import signal
@@ -14,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
+import psutil
 import pytest
 from tests.e2e.harness import Client, Cluster, Clusters, eventually
 from tests.e2e.test_files import COMMAND, executing, read, write
@@ -91,8 +91,22 @@ def test_a_command_ends_with_its_caller(cluster: Cluster) -> None:
     eventually(lambda: not Path(f"/proc/{pid}").exists(), 10, "it has ended")
 
 
+def write_unseen(file: Path, data: bytes, sidecar: psutil.Process) -> None:
+    """Write by a link that nobody watches, and set the time back before the sidecar can look at it."""
+    link, before = file.parent.with_name("link"), file.stat()
+    sidecar.suspend()
+    try:
+        eventually(lambda: sidecar.status() == psutil.STATUS_STOPPED, 10, "the sidecar stands still")
+        link.hardlink_to(file)
+        link.write_bytes(data)
+        os.utime(link, ns=(before.st_atime_ns, before.st_mtime_ns))
+        link.unlink()
+    finally:
+        sidecar.resume()
+
+
 def test_a_replica_that_ends_leaves_nothing_behind(cluster: Cluster) -> None:
-    """Not even what the kernel told nobody: the writer is no process of the service, and maps the file."""
+    """Not even a write that nothing has told of."""
     cluster.wait_ready()
     assert write(cluster, "before")
     assert outlive(cluster, "exec", "--", "sh", "-c", "printf soon >data/mapped").returncode == 0
@@ -100,15 +114,10 @@ def test_a_replica_that_ends_leaves_nothing_behind(cluster: Cluster) -> None:
     files = [cluster.data_dir / name / "data" / "files" / "image" / "mapped" for name in ("r1", "r2", "r3")]
     eventually(lambda: all(file.exists() and file.read_bytes() == b"soon" for file in files), 30, "all have it")
     program = words(cluster, "exec", "--", "sh", "-c", "echo; sleep 100")
-    with (
-        (cluster.data_dir / lost.name / "work" / "mapped").open("r+b") as mapped,
-        mmap.mmap(mapped.fileno(), 0) as memory,
-        subprocess.Popen(program, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as caller,
-        ending(caller),
-    ):
+    with subprocess.Popen(program, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as caller, ending(caller):
         assert caller.stdout is not None
         caller.stdout.readline()
-        memory[:] = b"late"
+        write_unseen(cluster.data_dir / lost.name / "work" / "mapped", b"late", psutil.Process(lost.sidecar_pid))
         assert write(cluster, "after")
         assert not any(b"late" in file.read_bytes() for file in files)
         assert lost.sidecar_pid is not None
