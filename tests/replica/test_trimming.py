@@ -23,7 +23,8 @@ from outlive.types import ReplicaId, Slot
         ((50,), (), 0),
         ((50, 40), (), 40),
         ((50, 40), (45, 60), 40),
-        ((50, 40), (45, 30), 30),
+        ((50, 40), (45, 30), 0),
+        ((50, 40, 20), (45, 30), 20),
         ((50, 40), (45, 0), 0),
     ],
 )
@@ -49,11 +50,12 @@ def test_the_log_is_trimmed_once(ordering: MemoryOrdering, tmp_path: Path) -> No
     live = {ReplicaId(2): 45, ReplicaId(3): 30}
     one = trimmer(ordering, tmp_path, live)
     one.look()
-    assert (ordering.base.slot, ordering.base.index) == (30, 60)
+    assert ordering.base.slot == 0, "no snapshot here would stand for the log up to 30"
     one.look()
     live[ReplicaId(3)] = 60
     one.look()
-    assert ordering.base.slot == 40
+    assert (ordering.base.slot, ordering.base.index) == (40, 80)
+    assert one._store.log_start() == 40  # type: ignore[union-attr]
 
 
 def test_who_is_no_member_holds_nothing_back(ordering: MemoryOrdering, tmp_path: Path) -> None:

@@ -255,6 +255,14 @@ def test_where_snapshots_are_proven_the_last_of_these_and_the_next_to_be_are_kep
     assert [snapshot.slot for snapshot in store.held] == [9, 8, 5, 4]
 
 
+def test_the_one_where_the_log_starts_is_kept_when_a_restart_has_forgotten_what_is_proven(store: SnapshotStore) -> None:
+    """All later ones are dropped if a drill finds that copies have parted, and an older one leads nowhere."""
+    store.proven, store.log_start = 0, lambda: 2
+    for slot in range(1, 7):
+        made(store, slot)
+    assert [snapshot.slot for snapshot in store.held] == [6, 5, 3, 2]
+
+
 def test_one_in_doubt_is_used_when_there_is_nothing_else(store: SnapshotStore) -> None:
     older, newer = made(store, 1), made(store, 2)
     store.doubt(newer)

@@ -7,6 +7,8 @@ are the bound up to which they may go on from the log; later they come back by a
 
 And it keeps the log after the newest snapshot that is proven by a drill, here or at a peer: one that nobody has tried
 may be good for nothing.
+
+The log always starts at a snapshot that is here, and that one is kept. All later ones may have to be dropped.
 """
 
 from __future__ import annotations
@@ -29,7 +31,8 @@ def trim_point(own: Sequence[Slot], live: Iterable[Slot]) -> Slot:
 
     Args: the slots of the snapshots here, newest first, and of the newest one of every other member that is heard.
     """
-    return min((own[1], *live)) if len(own) > 1 else 0
+    bound = min((*own[1:2], *live), default=0)
+    return next((slot for slot in own[1:] if slot <= bound), 0)
 
 
 class Trimmer:
@@ -50,6 +53,8 @@ class Trimmer:
         self._point = point
         self._live = live
         self._warn_at = limits.LOG_ENTRIES_WARN
+        if store is not None:
+            store.log_start = lambda: ordering.base.slot
 
     async def run(self) -> None:
         """Look for ever; ends by being cancelled."""

@@ -14,8 +14,8 @@ Rules:
 - A snapshot comes to be by fsync, rename and fsync of the directory: after a power cut it is there whole or not at all.
 - No byte is handed out that was not verified. Damage makes this one snapshot unusable (`StorageBroken`), nothing else.
 - Which chunks of a partial one are there is never written down: it is told by their hashes.
-- The newest two are kept, and for a while those that a peer is fetching. So is the newest that is proven, where the log
-  may begin, and the oldest that is not: whichever later one is proven next, this one is with it.
+- The newest two are kept, and for a while those that a peer is fetching. So is the one where the log starts, the
+  newest that is proven, and the oldest that is not: whichever later one is proven next, this one is with it.
 - One that the service did not take back is used again only when there is nothing else.
 
 Everything here blocks on the disk and may be called from any thread; a reader keeps no file open between two calls.
@@ -343,6 +343,8 @@ class SnapshotStore:
         """Newest first; replaced as a whole, so that it may be read without the lock."""
         self.proven: Slot = limits.COUNTER_MAX
         """A drill has started a service from the snapshot of this slot. Where there are none, all are trusted."""
+        self.log_start: Callable[[], Slot] = lambda: 0
+        """Returns the slot up to which the log is cut. Unlike `proven`, that is still known after a restart."""
         self.doubted: frozenset[bytes] = frozenset()
         """Manifest hashes of those that the service did not take back."""
         self.drops = 0
@@ -517,8 +519,10 @@ class SnapshotStore:
         older = self._held[limits.SNAPSHOTS_KEPT :]
         pinned = [one for one in older if one.hash in self._pins][: limits.SNAPSHOTS_PINNED_MAX]
         proven = [one for one in self.held if one.slot <= self.proven][:1]
-        next_proven = [one for one in self.held if one.slot > self.proven][-1:]
-        needless = {one.hash for one in older} - {one.hash for one in (*pinned, *proven, *next_proven)}
+        start = self.log_start()
+        next_proven = [one for one in self.held if one.slot > max(self.proven, start)][-1:]
+        first = [one for one in self._held if one.slot >= start > 0][-1:]
+        needless = {one.hash for one in older} - {one.hash for one in (*pinned, *proven, *next_proven, *first)}
         for one in older:
             if one.hash in needless:
                 one.path.unlink(missing_ok=True)
