@@ -205,7 +205,8 @@ def test_workspaces_lead_into_the_copy_and_libraries_do_not(project: Path) -> No
     assert not [name for name in version if name.startswith("node_modules")], "libraries are not compared"
 
 
-def test_paths_into_the_project_lead_into_the_place(tmp_path: Path) -> None:
+def test_paths_into_the_project_lead_into_the_place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
     for text, told in {
         f"{tmp_path}/a.b/app.py": "PLACE/app.py",
         f"--db=sqlite:///{tmp_path}/a.b": "--db=sqlite:///PLACE",
@@ -214,6 +215,9 @@ def test_paths_into_the_project_lead_into_the_place(tmp_path: Path) -> None:
         f"{tmp_path}/acb/app.py": f"{tmp_path}/acb/app.py",
         f"/mnt{tmp_path}/a.b/app.py": f"/mnt{tmp_path}/a.b/app.py",
         f"-f{tmp_path}/a.b/entries": "-fPLACE/entries",
+        "../a.b/db": "PLACE/db",
+        "--db=~/a.b/db": "--db=PLACE/db",
+        "~/a.bc/db": "~/a.bc/db",
         "../lib/app.py": f"{tmp_path}/lib/app.py",
         "app.py": "app.py",
     }.items():

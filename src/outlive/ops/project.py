@@ -250,7 +250,10 @@ def moved(text: str, root: Path, place: str) -> str:
     if re.match("-[A-Za-z]/", text):  # a short option, and its value without a space
         return text[:2] + moved(text[2:], root, place)
     if text.startswith("../"):
-        return os.path.normpath(root / text)
+        text = os.path.normpath(root / text)  # it may come back in
+    if root.is_relative_to(Path.home()) and root != Path.home():  # the shell leaves `--db=~/...` to the service
+        from_home = re.escape(f"~/{root.relative_to(Path.home())}")
+        text = re.sub(rf"(?<![\w/.-]){from_home}(?![\w.-])", lambda _: str(root), text)
     text = ABSOLUTE.sub(lambda path: _without_link(path[0], root), text)
     return re.sub(rf"(?<![\w.-])(?<!:/){re.escape(str(root))}(?![\w.-])", lambda _: place, text)
 
