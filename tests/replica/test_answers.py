@@ -12,9 +12,9 @@ from outlive.replica.answers import (
     UNKNOWN,
     AnswerDigest,
     Ledger,
-    alike,
     differing_part,
     excused,
+    matching_count,
     of_other_requests,
     to_request,
 )
@@ -89,7 +89,7 @@ def test_who_is_excused_has_to_answer_with_the_same_status(
     """Or it would serve without what clients were told of; what an operator has given up may be lost."""
     digest_of = AnswerDigest()
     held_to = (excused(to_request(b"id", digest_of(before)), lost=lost) for lost in (False, True))
-    assert tuple(bool(alike(to_request(b"id", digest_of(now)), one)) for one in held_to) == agree
+    assert tuple(bool(matching_count(to_request(b"id", digest_of(now)), one)) for one in held_to) == agree
 
 
 def test_a_field_is_told_by_its_name() -> None:

@@ -35,5 +35,5 @@ def test_writes_are_refused_again_because_of_the_same_command() -> None:
     halts = Halts([])
     halts.begin(10, Ruling(4, "differs", "body", 4))
     halts.end(20, 4)
-    assert halts.go_on(20) == halts.in_force == halts.of(20) == Ruling(4, "differs", "body", 4)
+    assert halts.reinstate(20) == halts.in_force == halts.of(20) == Ruling(4, "differs", "body", 4)
     assert not halts.is_over(4)

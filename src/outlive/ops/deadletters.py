@@ -52,7 +52,7 @@ class DeadLetters:
         halt = next((each for each in letters if each.halts), None)
         return {
             "dead_letters": len(letters),
-            "undecided": self._undecided,
+            "undecided": self._awaits_operator,
             "writes_refused": None if halt is None else halt.why,
         }
 
@@ -97,7 +97,7 @@ class DeadLetters:
     # --- what there is -----------------------------------------------------------------------------------------------
 
     @property
-    def _undecided(self) -> Index:
+    def _awaits_operator(self) -> Index:
         """The command that only an operator can decide about, answered or not; 0 if there is none."""
         if self._rulings.fatal is not None:
             return self._rulings.fatal.index
@@ -113,14 +113,14 @@ class DeadLetters:
             letters.append(self._unreached(halting))
         if self._rulings.fatal is not None:
             return [*letters, self._rulings.fatal]
-        answered = self._applier.majority.answered(self._undecided)
-        command = self._applier.waiting(self._undecided) if answered is None else answered.command
-        return letters if command is None else [*letters, letter(self._undecided, command, "operator")]
+        answered = self._applier.majority.answered(self._awaits_operator)
+        command = self._applier.waiting(self._awaits_operator) if answered is None else answered.command
+        return letters if command is None else [*letters, letter(self._awaits_operator, command, "operator")]
 
     def _unreached(self, halting: Ruling) -> Letter:
         """Return the letter of a command that this copy does not get to, as the log tells; maybe without a time."""
-        if (undoing := self._applier.majority.undoing) is not None and undoing.index == halting.blamed:
-            return undoing
+        if (last := self._applier.majority.last_set_aside) is not None and last.index == halting.blamed:
+            return last
         command = self._applier.waiting(halting.blamed)
         notes = (note for note in self._rulings.unable.values() if note.index == halting.blamed)
         if command is not None and command.method:  # else it is the word of an operator
@@ -133,7 +133,7 @@ class DeadLetters:
         return {
             "index": each.index,
             "request": each.request,
-            "cause": "undecided" if each.index == self._undecided and each.cause == "operator" else each.cause,
+            "cause": "undecided" if each.index == self._awaits_operator and each.cause == "operator" else each.cause,
             "differing": each.differing,
             "time": datetime.fromtimestamp(each.time_ms // 1000, UTC) if each.time_ms else None,
             "body_bytes": len(each.body),
@@ -143,7 +143,7 @@ class DeadLetters:
 
     async def _retry(self, kept: Letter) -> Outcome:
         """Return what the service answers now, or the refusal if it was not executed this time either."""
-        if kept.index == self._undecided:
+        if kept.index == self._awaits_operator:
             return _UNDECIDED
         if not kept.method:
             return _EXECUTED
@@ -189,18 +189,22 @@ class DeadLetters:
         return await answered
 
     async def _drop(self, kept: Letter) -> Outcome:
+        """Forget a letter, which ends its halt if it has one; or set a command aside that awaits the operator.
+
+        That one may be undecided, or end the service after its answer: then an acknowledged write is taken back.
+        """
         index = kept.index
-        if index != self._undecided:
+        if index != self._awaits_operator:
             done = await self._order(Resume(index, for_good=kept.cause != "alone"), self._still_kept(index))
             how = "dropped, if copies that are rebuilt now agree" if self._rulings.halts.is_over(index) else "dropped"
             return _json({"index": index, "done": how}) if done else _UNKNOWN
-        if not await self._order(SetAside(index, retried=True), lambda: index == self._undecided):
+        if not await self._order(SetAside(index, retried=True), lambda: index == self._awaits_operator):
             return _UNKNOWN
         return _json({"index": index, "done": "set aside"}) if self._rulings.of(index) else _ANSWERED
 
     def _still_kept(self, index: Index) -> Callable[[], bool]:
         """Return what says whether the letter is still there; a copy that is rebuilt meanwhile may not have it yet."""
-        since = self._applier.applied
+        since = self._applier.majority.ahead.known  # not what is applied: that is 0 while this copy is down
 
         def kept() -> bool:
             if self._rulings.halts.is_over(index):
@@ -243,5 +247,10 @@ _UNDECIDED = problem(
 _EXECUTED = problem(
     409, "executed", "The request was executed, and the copies differ since", "drop it once the service is mended"
 )
-_ANSWERED = problem(409, "answered", "The request was answered after all", "there is nothing to decide any more")
+_ANSWERED = problem(
+    409,
+    "answered",
+    "The request was answered while it was being dropped",
+    "the drop may still be ordered, and take it back: see in a few seconds whether GET /deadletters has it",
+)
 _UNKNOWN = problem(504, "change_unknown", "It was not ordered in time, and may yet be", "look at GET /deadletters")

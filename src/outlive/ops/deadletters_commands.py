@@ -86,6 +86,8 @@ def drop(index: Index, data_dir: DataDir = None, admin: Admin = None, tls: Tls =
 
     One that is undecided is set aside by this, at every copy, and can then be retried. Nobody knows whether it was
     answered before the sidecars started anew: if it was, its effect is lost, and with it what its client was told.
+
+    One that "ends later" was answered. To drop it takes that write back, and later ones may then do something else.
     """
     answer = _ask(data_dir, admin, tls, f"/{index}/drop", "POST")
     print(f"{answer['index']}: {answer['done']}", file=sys.stderr)

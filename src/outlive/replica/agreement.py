@@ -42,10 +42,10 @@ from outlive.replica.answers import (
     SAID_503,
     UNKNOWN,
     Ledger,
-    alike,
     excused,
-    first_kept,
+    first_wrongly_executed,
     is_made_good,
+    matching_count,
     of_other_requests,
     status_of,
     surely_failed,
@@ -132,12 +132,12 @@ class Agreement:
         """The last answer that this replica still knew of when it was started."""
         self._excused: set[tuple[Index, Index, bool]] = set()
         """From where to where nobody is held to what was agreed."""
-        self._failed: dict[Index, bytes] = {}
+        self._left_out: dict[Index, bytes] = {}
         """Commands that failed with that status, and that this copy would do now. They are not executed again, unless
         the failure was its own, and the majority gives another answer."""
-        self._refused: set[Index] = set()
+        self._refused_once: set[Index] = set()
         """Those that this copy has refused (4xx) instead. Once, that may be its own fault, so they are tried again."""
-        self._looking_on: tuple[WrongAnswer, Index] | None = None
+        self._scanning: tuple[WrongAnswer, Index] | None = None
         """The first of them that the service has done, as it stands, and up to where others are looked for."""
         self.drill_skips: frozenset[Index] = frozenset()
         """Commands that a drill does not execute: living copies may have left them out so."""
@@ -180,7 +180,7 @@ class Agreement:
 
     def restart(self, index: Index) -> None:
         """The service stands at `index`, as a snapshot has it, and executes again what comes after."""
-        self.executed, self._differs_at, self._looking_on = index, 0, None
+        self.executed, self._differs_at, self._scanning = index, 0, None
         if index > self.agreed:
             self._skip(index)  # no snapshot is kept before a majority stands behind it
         self._step()
@@ -190,7 +190,7 @@ class Agreement:
         assert index == self.executed + 1, (index, self.executed)
         self.executed = index
         if self._differs_at:
-            self._look_on(index, digest)
+            self._scan_for_more(index, digest)
             return  # what rests on a wrong answer is not told
         if digest != NOT_EXECUTED and self.next_set_aside(index) == index:
             self._found_wrong(WrongAnswer(index, digest, NOT_EXECUTED))  # it was at the service when that was decided
@@ -203,11 +203,11 @@ class Agreement:
             if self.keeps_each_answer:
                 self._ledger.keep(self.agreed)
             self._flush_soon(more=more)
-        elif not alike(digest, self._ledger.get(index)):
+        elif not matching_count(digest, self._ledger.get(index)):
             self._found_wrong(WrongAnswer(index, digest, self._ledger.get(index)))
 
     def disregard(self, index: Index) -> None:
-        """Take no notice of this copy's answers from `index` on, its last or the next: it is to be rebuilt."""
+        """Have this copy count as differing from `index` on, which is `executed` or the next: it is to be rebuilt."""
         self.executed, self._differs_at = index, self._differs_at or index
 
     def may_have_forgotten(self, index: Index) -> bool:
@@ -251,7 +251,7 @@ class Agreement:
         if index in self.drill_skips:
             return SAID_503  # any failure will do: a drill compares states, not answers
         answer = self._ledger.get(index)
-        return answer if self._failed.get(index) == status_of(answer) else b""
+        return answer if self._left_out.get(index) == status_of(answer) else b""
 
     def given(self, index: Index) -> bytes:
         """Return the answer that this copy stands by, to a command that is not agreed; nothing if it gave none."""
@@ -481,7 +481,7 @@ class Agreement:
                 digests = digests[:begin] + excused(digests[begin:end], lost=lost) + digests[end:]
         own = self._ledger.run(first, self.agreed)
         self._ledger.put(first, digests)
-        same = first_kept(own, digests, alike(own, digests))
+        same = first_wrongly_executed(own, digests, matching_count(own, digests))
         if same < len(own) // DIGEST_BYTES:
             self._ledger.cut(self.agreed)  # what this copy answered later rests on a wrong answer
             wrong = first + same
@@ -501,30 +501,30 @@ class Agreement:
         self._differs_at = difference.at
         left_out = self._decide_to_leave_out(difference)
         if (left_out or is_made_good(difference.agreed, difference.ours)) and self.executed < self.agreed:
-            self._looking_on = difference, self.agreed
+            self._scanning = difference, self.agreed
             self.on_wrong_past(difference.at)  # the sidecar may die before the rebuild
         else:
             self.on_minority(difference)
 
-    def _look_on(self, index: Index, digest: bytes) -> None:
+    def _scan_for_more(self, index: Index, digest: bytes) -> None:
         """See what else this copy does that had failed at most copies, so that one rebuild is enough for all of it."""
-        if self._looking_on is not None:
-            difference, last = self._looking_on
+        if self._scanning is not None:
+            difference, last = self._scanning
             self._decide_to_leave_out(WrongAnswer(index, digest, self._ledger.get(index)))
             if index >= last:
-                self._looking_on = None
+                self._scanning = None
                 self.on_minority(difference)
 
     def _decide_to_leave_out(self, difference: WrongAnswer) -> bool:
         """Have replays leave out a command that was executed here, if it had failed at most copies; say if they do."""
         index, ours, agreed = difference
         dealt_with = surely_failed(agreed) and any(first <= index <= last for first, last, _ in self._excused)
-        if is_made_good(agreed, ours) and surely_failed(ours) and index not in self._refused:
-            self._refused.add(index)
-        elif is_made_good(agreed, ours) or (dealt_with and not alike(agreed, ours)):
-            self._failed[index] = status_of(agreed)
+        if is_made_good(agreed, ours) and surely_failed(ours) and index not in self._refused_once:
+            self._refused_once.add(index)
+        elif is_made_good(agreed, ours) or (dealt_with and not matching_count(agreed, ours)):
+            self._left_out[index] = status_of(agreed)
             log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
-        return self._failed.get(index) == status_of(agreed)
+        return self._left_out.get(index) == status_of(agreed)
 
     def _skip(self, index: Index) -> None:
         """Take everything up to `index` as agreed, though it is not known what the answers were.

@@ -206,7 +206,7 @@ def of_other_requests(one: bytes, other: bytes) -> bool:
     return any(here != there and _NO_REQUEST not in (here, there) for here, there in pairs)
 
 
-def alike(one: bytes, other: bytes) -> int:
+def matching_count(one: bytes, other: bytes) -> int:
     """Return how many digests agree at the beginning of two runs."""
     length = min(len(one), len(other))
     if one[:length] == other[:length]:
@@ -217,7 +217,7 @@ def alike(one: bytes, other: bytes) -> int:
     return length // DIGEST_BYTES
 
 
-def first_kept(own: bytes, agreed: bytes, count: int) -> int:
+def first_wrongly_executed(own: bytes, agreed: bytes, count: int) -> int:
     """Return the first place among `count` where a copy has executed what is set aside, and forgot the answer."""
     starts = range(0, count * DIGEST_BYTES if UNKNOWN in own else 0, DIGEST_BYTES)
     kept = (at for at in starts if own.startswith(UNKNOWN, at) and agreed.startswith(NOT_EXECUTED, at))

@@ -470,10 +470,12 @@ class AnswerDesk:
     def _undone(self, waiter: Waiter) -> Outcome | None:
         """Return the refusal of a command that is set aside. The rebuild would tell the same, after its deadline."""
         majority = self._applier.majority
-        if majority.undoing is None or not waiter.executed_at:
+        if majority.last_set_aside is None or not waiter.executed_at:
             return None
         ruling = majority.rulings.of(waiter.executed_at)
-        return refusal_for(majority.undoing) if ruling and ruling.blamed == majority.undoing.index else None
+        return (
+            refusal_for(majority.last_set_aside) if ruling and ruling.blamed == majority.last_set_aside.index else None
+        )
 
     def _expire(self, request_id: bytes, waiter: Waiter) -> None:
         self._forget(request_id, waiter)

@@ -89,12 +89,12 @@ class Halts:
                 self._all[place] = halt._replace(ruling=halt.ruling._replace(since=earliest))
         return since
 
-    def ends_before(self, at: Index) -> bool:
+    def was_ended_by(self, at: Index) -> bool:
         """Say whether the note at index `at` has had writes go on after copies may have differed."""
         return any(halt.last == at - 1 and halt.ruling.since for halt in self._all)
 
-    def go_on(self, at: Index) -> Ruling:
-        """Have the note at index `at` have ended nothing, since the copies differ still; return because of what."""
+    def reinstate(self, at: Index) -> Ruling:
+        """Bring back the halt that the note at index `at` has ended, since the copies still differ; return why."""
         ruling = next(halt.ruling for halt in self._all if halt.last == at - 1 and halt.ruling.since)
         self.begin(at, ruling)
         return ruling

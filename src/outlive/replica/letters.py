@@ -1,6 +1,7 @@
-"""Dead letters: commands that were set aside, kept for the operator, and what their senders are told.
+"""Dead letters: commands that were set aside or can't be repeated, and what their senders are told.
 
-They are part of what all copies agree on, and so of every snapshot. The newest LETTERS_MAX are kept.
+They are kept for the operator, as part of what all copies agree on, and so of every snapshot.
+The newest LETTERS_MAX are kept.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from outlive.types import Command, Index, Outcome
 
 
 class Letter(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A command that was set aside, and why."""
+    """A command that was set aside, or that was executed and causes trouble since; and why."""
 
     index: Index
     cause: Cause

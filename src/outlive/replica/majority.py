@@ -146,7 +146,7 @@ class Majority:
         """When the service was started, or its state was put in."""
         self.since_ms = 0
         """The same by the clock that most replicas have, for peers."""
-        self.undoing: Letter | None = None
+        self.last_set_aside: Letter | None = None
         """The last command that was set aside after this copy had answered it. A rebuild takes long to get there."""
         self.serves = False
         """Since the service was started, it has answered a command with something else than 503."""
@@ -225,7 +225,7 @@ class Majority:
         return Verdict(NOTED, digest=UNKNOWN) if outcome is None else Verdict(outcome, digest=self.digest_of(outcome))
 
     def answered(self, index: Index) -> Answered | None:
-        """Return what this copy answered to a command, if it did and a majority has not yet."""
+        """Return what this copy answered to a command, if that is not agreed yet, or has only just been."""
         return next((answered for answered in self._open if answered.at == index), None)
 
     def close(self) -> None:
@@ -252,7 +252,9 @@ class Majority:
         # What is left out in the end is no reason to give up.
         counts &= not (is_made_good(agreed, ours) or self.agreement.left_out(index))
         why, transient = differing_part(ours, agreed, parts), may_be_transient(agreed, ours)
-        undone = is_undone(agreed, ours, parts) or self.rulings.undoes(index)  # no status is known of what that covers
+        undone = is_undone(agreed, ours, parts) or self.rulings.is_operator_set_aside(
+            index
+        )  # no status is known of what that covers
         self.on_rebuild(Trouble(index, why, transient, counts, request, body, undone, parts))
 
     def disown(
@@ -308,7 +310,7 @@ class Majority:
     def _on_ruled(self, index: Index) -> None:
         answered, ruling = self.answered(index), self.rulings.of(index)
         if answered is not None and answered.command.method and ruling is not None and ruling.blamed == index:
-            self.undoing = letter(index, answered.command, ruling.cause, ruling.differing)
+            self.last_set_aside = letter(index, answered.command, ruling.cause, ruling.differing)
         agreement = self.agreement
         is_news = index <= agreement.recalled < self.ahead.known  # its answer may be one that nobody is held to
         if agreement.keeps_each_answer and (is_news or agreement.has_answer(index)):

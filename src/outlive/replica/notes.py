@@ -37,7 +37,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=0):
 
 
 class SetAside(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """An operator's decision about a command of which too few replicas know enough."""
+    """An operator's decision about a command that is undecided, or that ends the service after its answer."""
 
     index: Index
     retried: bool = False

@@ -7,7 +7,7 @@ from typing import Protocol
 import msgspec
 
 from outlive.errors import Misbehaviour
-from outlive.replica.answers import DIGEST_BYTES, Ledger, alike, without_fields
+from outlive.replica.answers import DIGEST_BYTES, Ledger, matching_count, without_fields
 from outlive.types import Index, ReplicaId
 from outlive.wire import MessageCodec
 
@@ -79,6 +79,6 @@ class Peer:
         """Let go of what is agreed, up to `last`; and of all that it told, if it answered otherwise there."""
         first = max(self.told.first, agreed.first)
         told = self.told.run(first, last)
-        if alike(told, agreed.run(first, last)) < len(told) // DIGEST_BYTES:
+        if matching_count(told, agreed.run(first, last)) < len(told) // DIGEST_BYTES:
             self.told = Ledger(last + 1)
         self.told.forget(last)

@@ -2,7 +2,8 @@
 
 One rebuild cures what was an accident. A service that fails where the others succeeded may only be loading, so it gets
 more time at each start. A copy that still differs after that can't be kept the same, and tells the others.
-It is still tried every few seconds: the service may be mended, or an operator may accept what it does now.
+It is still tried every few seconds, and with the longest pause in between if it may be loading: the service may be
+mended, or an operator may accept what it does now.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ hold something else than those that are rebuilt, and nobody can be held to the o
 writes go on, all copies are rebuilt from before that command. The note that said so is answered by each with a digest
 of all that it answered since, and a majority has to give the same one, as to any command.
 
-So it is when an operator has a command undone: what came after it may be answered otherwise from then on.
+So it is when an operator sets a command aside: what came after it may be answered otherwise from then on.
 """
 
 from __future__ import annotations

@@ -8,7 +8,8 @@ one may have answered it. So copies commit themselves by *reports*, which are or
 
 Once the reports leave no answer that a majority could have given, the command is set aside: every copy passes it over,
 and one that has executed it is rebuilt without it. An answer leaves only when a majority gave it, any two majorities
-share a copy, and a report is on disk before it is proposed. So a command is answered or set aside, never both.
+share a copy, and a report is on disk before it is proposed. So a command is answered or set aside, never both,
+unless an operator takes it back.
 
 A copy reports only what it knows: after a power cut it may have answered commands and not know it. Where too few
 copies know, writes wait, and an operator decides.
@@ -188,9 +189,9 @@ class Rulings:
         """Say whether a service that has executed the log up to `last` may hold what came of old answers."""
         return any(retrial.first <= last < retrial.at for retrial in self.retrials.values())
 
-    def undoes(self, at: Index) -> bool:
-        """Say whether the note at index `at` is an operator's word that undoes a command."""
-        return at in self.retrials and not self.halts.ends_before(at)
+    def is_operator_set_aside(self, at: Index) -> bool:
+        """Say whether the note at index `at` is one by which an operator sets a command aside."""
+        return at in self.retrials and not self.halts.was_ended_by(at)
 
     def never_answers(self, replica: ReplicaId, index: Index) -> bool:
         """Say whether a replica has reported that it never answered a command, and won't."""
@@ -307,7 +308,7 @@ class Rulings:
         self._single: dict[Index, Ruling] = {}
         self.halts = Halts(self._before.letters.values())
         self.retrials: dict[Index, Retrial] = {}
-        """By the index of the note that had writes go on, or undid one."""
+        """By the index of the note that had writes go on, or that set a command aside."""
         self._dealt_with = {*self._before.dealt_with}
         """Commands of which an operator has said that writes go on."""
         self.unable = {
@@ -325,13 +326,13 @@ class Rulings:
         elif isinstance(note, SetAside):
             if note.retried:  # also if it is repeated: a copy that starts from a snapshot can't tell the first one
                 self.retrials[at] = Retrial(note.index, at, self._agreement.executed)
-            self._undo(at, note.index)
+            self._set_aside_by_operator(at, note.index)
         elif isinstance(note, Unrepeatable):
             self._on_unrepeatable(at, note)
         else:
             self._resume(at, note.index, for_good=note.for_good)
 
-    def _undo(self, at: Index, index: Index) -> None:
+    def _set_aside_by_operator(self, at: Index, index: Index) -> None:
         """Set a command aside by an operator's word. What followed may rest on it, so that is answered anew."""
         if self.of(index) is None and index not in {*self._before.letters, *self._before.dealt_with}:
             self.on_snapshots_invalid(index, at)  # if it was answered, snapshots since then hold it
@@ -391,10 +392,11 @@ class Rulings:
         reports = self._reports[index].values()
         if not electorates or self.of(index) is not None or any(_may_be_answered(one, reports) for one in electorates):
             return
-        if self.undoes(index):
+        # An operator's note is answered too, by its retrial. If `index` is one, the copies have differed in that.
+        if self.is_operator_set_aside(index):
             self._set_aside(Ruling(index, "differs", IN_A_REPLAY, self.retrials[index].first))
         elif index in self.retrials:
-            ruling = self.halts.go_on(index)
+            ruling = self.halts.reinstate(index)
             self._dealt_with.discard(ruling.blamed)
             log.error("copies still differ", index=ruling.blamed, differing=ruling.differing)
             self.on_ruled(index)

@@ -123,7 +123,7 @@ class SessionTable:
         self._keys = Tombstones()
         """Clients' keys that were used and whose outcome is gone."""
         self.letters: dict[Index, Letter] = {}
-        """Commands that were set aside, oldest first."""
+        """Dead letters, oldest first."""
         self.dealt_with: dict[Index, None] = {}
         """Those whose letters an operator has dropped, in that order: what is said of them later comes too late."""
         self.undone: dict[ReplicaId, Index] = {}
