@@ -19,6 +19,7 @@ import socket
 import subprocess
 import tempfile
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
@@ -29,6 +30,8 @@ import psutil
 HOST = "127.0.0.1"
 PORTS = range(20_000, 30_000)
 """Below those that the kernel gives to outgoing connections: a server that was stopped finds its port free again."""
+CLAIMS_MAX = 200
+"""So many of the ports that were picked last stay claimed. Each claim takes a descriptor."""
 START_SECONDS = 90.0
 """Until a server answers: Kafka takes 5 on an idle machine, many times that on a busy one."""
 STOP_SECONDS = 30.0
@@ -43,6 +46,7 @@ LOG_LINES = 12
 _PR_SET_PDEATHSIG = 1
 _libc = ctypes.CDLL(None, use_errno=True)
 _given: set[int] = set()
+_claims: deque[socket.socket] = deque()
 
 
 class ServerFailed(Exception):
@@ -53,9 +57,23 @@ def free_port() -> int:
     """Return a port of loopback that nobody listens on, and that was not returned before."""
     while True:
         port = random.choice(PORTS)
-        if port not in _given and is_free(port):
+        if port not in _given and is_free(port) and _claim(port):
             _given.add(port)
             return port
+
+
+def _claim(port: int) -> bool:
+    """Claim a port as `outlive run` does, which picks from the same ones: Kafka binds its own only seconds later."""
+    claim = socket.socket(socket.AF_UNIX)
+    try:
+        claim.bind(f"\0outlive-port-{port}")
+    except OSError:
+        claim.close()
+        return False
+    _claims.append(claim)
+    if len(_claims) > CLAIMS_MAX:
+        _claims.popleft().close()
+    return True
 
 
 def is_free(port: int) -> bool:

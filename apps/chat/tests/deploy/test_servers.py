@@ -21,7 +21,7 @@ import pytest
 import redis.asyncio
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 
-from deploy.process import PORTS, Server, ServerFailed, is_free
+from deploy.process import PORTS, Server, ServerFailed, is_free, free_port
 from deploy.servers import Kafka, ObjectStore, PostgreSQL, RabbitMQ, Redis
 
 Write = Callable[[Any, str], Awaitable[None]]
@@ -240,6 +240,11 @@ async def test_several_databases(directory: Path) -> None:
             connection = await asyncpg.connect(server.url(name))
             assert await connection.fetchval("SHOW fsync") == "on"
             await connection.close()
+
+
+def test_a_port_that_was_picked_is_claimed_against_outlive_runs() -> None:
+    with socket.socket(socket.AF_UNIX) as claim, pytest.raises(OSError, match="in use"):
+        claim.bind(f"\0outlive-port-{free_port()}")
 
 
 def test_ports_are_not_among_those_of_outgoing_connections() -> None:
