@@ -21,7 +21,7 @@ import pytest
 import redis.asyncio
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 
-from deploy.process import PORTS, Server, ServerFailed, is_free, free_port
+from deploy.process import PORTS, Server, ServerFailed, free_port, is_free
 from deploy.servers import Kafka, ObjectStore, PostgreSQL, RabbitMQ, Redis
 
 Write = Callable[[Any, str], Awaitable[None]]
