@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from outlive import limits
 from outlive.consensus.core import Send
 from outlive.ordering import embedded
 from outlive.ordering.embedded import EmbeddedOrdering
@@ -19,6 +20,7 @@ from outlive.replica.desk import AnswerDesk
 from outlive.replica.reads import BAD_UPSTREAM, Read, Reads
 from outlive.replica.recovery import Recovery
 from outlive.replica.sessions import EXECUTE, SessionTable, Verdict
+from outlive.sim.altered import altered
 from outlive.sim.disk import Image
 from outlive.sim.machine import Machine
 from outlive.storage.snapshots import Facts
@@ -39,7 +41,8 @@ SENDS_EARLY = Altered(embedded, {"_CARRY_OUT": embedded._CARRY_OUT | {Send: Embe
 
 
 def _append_forgetfully(self: History, slot: Slot, batch: Batch, stored: Slot) -> None:
-    _append(self, slot, batch, slot)
+    with altered(limits, {"DELIVERY_CACHE_BYTES": 0}):  # with a larger cache it takes minutes to show
+        _append(self, slot, batch, slot)
 
 
 _append = History.append
