@@ -52,29 +52,29 @@ def test_a_mapping_that_comes_and_goes_between_two_looks_is_found(make: Make) ->
     assert not pair.capture.unreported.open
 
 
-@pytest.mark.parametrize("others", [0, OPENED_MAX + 1])
-def test_a_write_that_is_under_way_is_found(make: Make, others: int) -> None:
+def test_a_write_that_is_under_way_is_found(make: Make) -> None:
     """Another thread can answer with its first bytes, long before the kernel tells of it."""
-
-    def notes(root: Path) -> None:
-        old_note(root)
-        for number in range(others):
-            (root / f"{number}").touch()
-
-    pair = make(notes)
-    for number in range(others):
-        (pair.root / f"{number}").read_bytes()
-    with (pair.root / "note").open("r+b") as file:
+    pair = make(old_note)
+    with (pair.root / "note").open("r+b") as file, capture_logs() as said:
         with mmap.mmap(file.fileno(), 0) as memory:  # as silent as a write that has not ended
             memory[:] = b"two"
-        assert not pair.capture.idle
-        with capture_logs() as said:
-            pair.look()
-        assert not said, "it was found in time"
-        # Among too many, the stop lets a real write end, and the kernel tells of it. It never does of a mapping.
-        assert others or tree(pair.image.files) == tree(pair.root)
+        assert_found(pair)
+    assert not said, "it was found in time"
     pair.look()
-    assert pair.capture.idle is not bool(others)
+    assert pair.capture.idle
+
+
+def test_the_service_is_stopped_while_too_many_files_were_opened_to_poll_them(make: Make) -> None:
+    """A stop lets a write end that is under way, and then the kernel tells of it."""
+    pair = make(lambda root: [(root / f"{number}").touch() for number in range(OPENED_MAX + 1)])
+    assert pair.capture.idle
+    for file in pair.root.iterdir():
+        file.read_bytes()
+    assert not pair.capture.idle
+    with capture_logs() as said:
+        assert not pair.look()
+    assert not said
+    assert not pair.capture.idle
     pair.capture.unreported.find_open()
     assert pair.capture.idle
 

@@ -470,12 +470,10 @@ class AnswerDesk:
     def _undone(self, waiter: Waiter) -> Outcome | None:
         """Return the refusal of a command that is set aside. The rebuild would tell the same, after its deadline."""
         majority = self._applier.majority
-        if majority.last_set_aside is None or not waiter.executed_at:
+        if (letter := majority.last_set_aside) is None or not waiter.executed_at:
             return None
         ruling = majority.rulings.of(waiter.executed_at)
-        return (
-            refusal_for(majority.last_set_aside) if ruling and ruling.blamed == majority.last_set_aside.index else None
-        )
+        return refusal_for(letter) if ruling and ruling.blamed == letter.index else None
 
     def _expire(self, request_id: bytes, waiter: Waiter) -> None:
         self._forget(request_id, waiter)

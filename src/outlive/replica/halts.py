@@ -89,13 +89,14 @@ class Halts:
                 self._all[place] = halt._replace(ruling=halt.ruling._replace(since=earliest))
         return since
 
-    def was_ended_by(self, at: Index) -> bool:
-        """Say whether the note at index `at` has had writes go on after copies may have differed."""
-        return any(halt.last == at - 1 and halt.ruling.since for halt in self._all)
+    def ended_by(self, at: Index) -> Ruling | None:
+        """Return why copies may have differed, if the note at index `at` has had writes go on after that."""
+        return next((halt.ruling for halt in self._all if halt.last == at - 1 and halt.ruling.since), None)
 
     def reinstate(self, at: Index) -> Ruling:
         """Bring back the halt that the note at index `at` has ended, since the copies still differ; return why."""
-        ruling = next(halt.ruling for halt in self._all if halt.last == at - 1 and halt.ruling.since)
+        ruling = self.ended_by(at)
+        assert ruling is not None, "only such a note has a retrial"
         self.begin(at, ruling)
         return ruling
 

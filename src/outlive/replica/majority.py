@@ -252,9 +252,8 @@ class Majority:
         # What is left out in the end is no reason to give up.
         counts &= not (is_made_good(agreed, ours) or self.agreement.left_out(index))
         why, transient = differing_part(ours, agreed, parts), may_be_transient(agreed, ours)
-        undone = is_undone(agreed, ours, parts) or self.rulings.is_operator_set_aside(
-            index
-        )  # no status is known of what that covers
+        # The old statuses behind a request that an operator took back are gone, so any difference may be a loss.
+        undone = is_undone(agreed, ours, parts) or self.rulings.is_operator_set_aside(index)
         self.on_rebuild(Trouble(index, why, transient, counts, request, body, undone, parts))
 
     def disown(

@@ -191,7 +191,7 @@ class Rulings:
 
     def is_operator_set_aside(self, at: Index) -> bool:
         """Say whether the note at index `at` is one by which an operator sets a command aside."""
-        return at in self.retrials and not self.halts.was_ended_by(at)
+        return at in self.retrials and self.halts.ended_by(at) is None
 
     def never_answers(self, replica: ReplicaId, index: Index) -> bool:
         """Say whether a replica has reported that it never answered a command, and won't."""

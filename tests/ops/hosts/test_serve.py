@@ -56,18 +56,22 @@ class Hosts:
 
 
 @pytest.fixture
-def hosts(home: Path, outlive: Outlive) -> Iterator[Hosts]:
-    """Three that are ready, and have counted to 1."""
+def new_hosts(home: Path) -> Iterator[Hosts]:
+    """None is started yet."""
     hosts = Hosts(home)
-    try:
-        hosts.start(1, 2, 3)
-        assert outlive("wait", "--admin", hosts.url(1, 1901), "--timeout", "60").code == 0
-        with Client(hosts.url(2)) as client:
-            assert client.ask("POST", "/integer", INCREMENT).value == 1
-        yield hosts
-    finally:
-        hosts.kill(*hosts.processes)
-        print(*(log.read_text() for log in sorted(home.glob("*.log"))), sep="\n")
+    yield hosts
+    hosts.kill(*hosts.processes)
+    print(*(log.read_text() for log in sorted(home.glob("*.log"))), sep="\n")
+
+
+@pytest.fixture
+def hosts(new_hosts: Hosts, outlive: Outlive) -> Hosts:
+    """Three that are ready, and have counted to 1."""
+    new_hosts.start(1, 2, 3)
+    assert outlive("wait", "--admin", new_hosts.url(1, 1901), "--timeout", "60").code == 0
+    with Client(new_hosts.url(2)) as client:
+        assert client.ask("POST", "/integer", INCREMENT).value == 1
+    return new_hosts
 
 
 def names(hosts: Hosts, outlive: Outlive) -> list[str]:
@@ -146,56 +150,47 @@ def test_who_is_refused_is_told_why(hosts: Hosts, outlive: Outlive, monkeypatch:
 
 
 @pytest.mark.slow
-def test_a_founder_that_missed_all_requests_takes_no_other_version_and_names_a_new_address(home: Path) -> None:
-    hosts = Hosts(home)
-    try:
-        hosts.start(1, 2, 3)
-        assert read(hosts.url(3)).value == 0
-        hosts.kill(3)
-        with Writer(hosts.url(1)) as writer:
-            writer.goes_on()
-        hosts.start(3, VERSION="2")
-        hosts.says(3, "may have been asked something")
-        hosts.kill(3)
-        hosts.start(3, NAME=f"{hosts.net}.4", HOSTS=f"{hosts.net}.4")
-        hosts.says(3, "the others know this disk by another address")
-        hosts.kill(3)
-        hosts.start(3)
-        writer.assert_counted(read(hosts.url(3)).value)
-    finally:
-        hosts.kill(*hosts.processes)
+def test_a_founder_that_missed_all_requests_takes_no_other_version_and_names_a_new_address(new_hosts: Hosts) -> None:
+    hosts = new_hosts
+    hosts.start(1, 2, 3)
+    assert read(hosts.url(3)).value == 0
+    hosts.kill(3)
+    with Writer(hosts.url(1)) as writer:
+        writer.goes_on()
+    hosts.start(3, VERSION="2")
+    hosts.says(3, "may have been asked something")
+    hosts.kill(3)
+    hosts.start(3, NAME=f"{hosts.net}.4", HOSTS=f"{hosts.net}.4")
+    hosts.says(3, "the others know this disk by another address")
+    hosts.kill(3)
+    hosts.start(3)
+    writer.assert_counted(read(hosts.url(3)).value)
 
 
 @pytest.mark.slow
-def test_a_version_that_one_host_got_before_the_first_request_is_named_and_does_not_spread(home: Path) -> None:
-    hosts = Hosts(home)
-    try:
-        hosts.start(1, 2, 3)
-        assert read(hosts.url(3)).value == 0
-        hosts.kill(3)
-        hosts.start(3, VERSION="2")
-        hosts.says(3, "another version than here")
-        with Writer(hosts.url(1)) as writer:
-            writer.goes_on()
-        hosts.kill(2, disk=True)
-        hosts.start(2, VERSION="2")
-        hosts.says(2, "the hosts run different versions")
-    finally:
-        hosts.kill(*hosts.processes)
+def test_a_version_that_one_host_got_before_the_first_request_is_named_and_does_not_spread(new_hosts: Hosts) -> None:
+    hosts = new_hosts
+    hosts.start(1, 2, 3)
+    assert read(hosts.url(3)).value == 0
+    hosts.kill(3)
+    hosts.start(3, VERSION="2")
+    hosts.says(3, "another version than here")
+    with Writer(hosts.url(1)) as writer:
+        writer.goes_on()
+    hosts.kill(2, disk=True)
+    hosts.start(2, VERSION="2")
+    hosts.says(2, "the hosts run different versions")
 
 
 @pytest.mark.slow
-def test_nobody_joins_a_lone_host_that_does_not_know_of_it(home: Path) -> None:
-    hosts = Hosts(home)
-    try:
-        hosts.start(1, HOSTS=f"{hosts.net}.1", VERSION="a typo, which may be mended while the log is empty")
-        assert read(hosts.url(1)).value == 0
-        hosts.kill(1)
-        hosts.start(1, HOSTS=f"{hosts.net}.1")
-        hosts.start(2)
-        hosts.says(2, "would found a second cluster")
-        hosts.kill(1)
-        hosts.start(1)
-        assert read(hosts.url(2)).value == 0
-    finally:
-        hosts.kill(*hosts.processes)
+def test_nobody_joins_a_lone_host_that_does_not_know_of_it(new_hosts: Hosts) -> None:
+    hosts = new_hosts
+    hosts.start(1, HOSTS=f"{hosts.net}.1", VERSION="a typo, which may be mended while the log is empty")
+    assert read(hosts.url(1)).value == 0
+    hosts.kill(1)
+    hosts.start(1, HOSTS=f"{hosts.net}.1")
+    hosts.start(2)
+    hosts.says(2, "would found a second cluster")
+    hosts.kill(1)
+    hosts.start(1)
+    assert read(hosts.url(2)).value == 0
