@@ -154,6 +154,9 @@ class AppConfig(Struct, frozen=True, forbid_unknown_fields=True):
     """A directory, of which `place` is made as a copy."""
     home: str | None = None
     """A directory that sidecar and service find at /run/outlive, whichever copy they are; takes the right to mount."""
+    protected: str | None = None
+    """The user's project, which service and hooks can only read. They find `files.work` at `files.own`. As for `home`,
+    it takes the right to mount."""
 
 
 class FilesConfig(Struct, frozen=True, forbid_unknown_fields=True):

@@ -61,6 +61,25 @@ def test_what_was_answered_outlives_whoever_executes(clusters: Clusters, project
     assert [path.name for path in (project / "data").iterdir()] == ["readme"], "nothing of the user's is written to"
 
 
+@pytest.mark.slow  # it takes root
+@pytest.mark.parametrize("name", ["project/data", "elsewhere"])
+def test_an_absolute_path_leads_to_the_replicated_files(clusters: Clusters, project: Path, name: str) -> None:
+    """The path stands in a file, as in one with settings, where nothing can change it."""
+    data = project.parent / name
+    data.mkdir(exist_ok=True)
+    (project / "start.sh").write_text(f"cd {data}; exec {sys.executable} {NOTES}\n")
+    before = [*data.iterdir()]
+    cluster = clusters.start(["sh", "start.sh"], "--files", str(data), project=project)
+    assert write(cluster, "one")
+    first = executing(cluster)
+    cluster.command(first, "pause")
+    others = [replica.client_url for replica in cluster.status().replicas if replica.name != first]
+    with Client(others[0], 30) as client:
+        assert json.loads(client.ask("GET", "/").body) == ["one"]
+    cluster.command(first, "resume")
+    assert [*data.iterdir()] == before
+
+
 @pytest.mark.slow
 def test_a_write_that_no_majority_takes_is_said_to_be_unknown(clusters: Clusters, project: Path) -> None:
     cluster = clusters.start(COMMAND, "--files", "data", project=project)

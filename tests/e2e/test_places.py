@@ -68,6 +68,25 @@ def test_a_path_leads_to_the_same_file_at_every_copy(clusters: Clusters) -> None
         assert [client.ask("POST", "/", path).body.split()[0] for _ in range(3)] == [b"2", b"3", b"4"]
 
 
+@pytest.mark.slow  # it takes root, too
+def test_no_path_lets_a_copy_or_a_hook_write_to_the_users_project(clusters: Clusters, project: Path) -> None:
+    """The path stands in a file, as in one with settings, where nothing can change it."""
+    (project / ".venv").mkdir()
+    (project / "write.sh").write_text(f"echo copy >>{project}/todo.db; echo copy >.venv/file\n")
+    (project / "outlive.toml").write_text(
+        '[snapshot]\ndriver = "command"\ncapture = ["sh", "-c", "sh write.sh; cat todo.db"]\n'
+        'restore = ["sh", "-c", "cat >todo.db"]\n'
+    )
+    before = contents(project)
+    cluster = clusters.start(["sh", "-c", f"sh write.sh; exec {sys.executable} app.py"], project=project)
+    with Client(cluster.urls()[0]) as client:
+        assert client.ask("POST", "/", b"one").status == 200
+    assert cluster.stop() == 0
+    assert any(cluster.data_dir.glob("r*/data/snapshots/*")), "the hook has run"
+    assert contents(project) == before
+    assert "Read-only file system" in cluster.log()
+
+
 def test_another_version_does_not_execute_what_the_old_one_answered(clusters: Clusters, project: Path) -> None:
     command = (sys.executable, "app.py")
     cluster = clusters.start(command, project=project)

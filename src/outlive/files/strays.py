@@ -23,7 +23,7 @@ PASSING = re.compile("/(tmp|var/tmp|run|dev|proc|sys)/")
 IPV4_MAPPED = "::ffff:"
 NAMED_MAX = 20
 """A service may open a new file for each request."""
-ELSEWHERE = "have it write to {files}, or to the relative path that --files names: an absolute one leads past its copy"
+ELSEWHERE = "have it write to {files}, or to the relative path that --files names: other paths may lead past its copy"
 HIDDEN = "a process of the service can't be inspected: what it writes by mmap would be lost with its machine"
 PAST_US = "have it listen at 127.0.0.1: what it answers by this way may be lost with its machine"
 SHARED_PORT = "another program listens on the service's port, and gets some of its clients: their writes are lost"

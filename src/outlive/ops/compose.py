@@ -6,6 +6,8 @@ Nothing here lives or decides. The order is from the disk outwards; what a room 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import functools
 import os
 import random
 import re
@@ -25,7 +27,7 @@ from outlive.intercept.front import Front, FrontOptions
 from outlive.intercept.policy import Mode, Route, RoutePolicy
 from outlive.intercept.server import HttpServer, ServerOptions
 from outlive.ops import drill
-from outlive.ops.procs import die_with_parent, enter_copy, never_wait_for_disk, weigh_session
+from outlive.ops.procs import die_with_parent, enter_copy, mount, never_wait_for_disk, protect, weigh_session
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.checkpoints import Schedule
@@ -119,8 +121,7 @@ def service(config: SidecarConfig, *, presumed_fresh: bool, processes: Processes
         weigh_session()
         if config.files is not None:
             never_wait_for_disk()
-        if config.files is not None and config.files.shown:
-            enter_copy(Path(config.files.work), Path(config.files.shown))
+        _enter_mounts(config)
 
     return ChildService(
         app.command,
@@ -133,6 +134,18 @@ def service(config: SidecarConfig, *, presumed_fresh: bool, processes: Processes
         app.start_seconds,
         in_memory=config.files is None,
     )
+
+
+def _enter_mounts(config: SidecarConfig) -> None:
+    """Keep a process of the service from the user's files, whatever path it has for them. Between fork and exec."""
+    files = config.files
+    if files is not None and files.shown:
+        enter_copy(Path(files.work), Path(files.shown))
+    elif config.app.protected is not None:
+        with contextlib.suppress(FileNotFoundError):  # the user may have moved it since, for it is not needed
+            protect(Path(config.app.protected))
+            if files is not None:
+                mount(Path(files.work), Path(files.own))
 
 
 def place(config: SidecarConfig) -> Place:
@@ -156,7 +169,8 @@ def driver(config: SidecarConfig) -> StateDriver | None:
         processes = processes_of(Path(config.data_dir))
         if app.command is None:
             processes.kill()  # hooks of an earlier sidecar; where we start the service, that ends them
-        return CommandDriver(snapshot.capture, snapshot.restore, environment, processes, place(config).directory)
+        directory, enter = place(config).directory, functools.partial(_enter_mounts, config)
+        return CommandDriver(snapshot.capture, snapshot.restore, environment, processes, directory, enter)
     return None
 
 

@@ -34,7 +34,7 @@ class Layout(NamedTuple):
     own_is_shared: bool = True
     """The files to begin with need not be compared with those of the other replicas."""
     may_mount: bool = False
-    """A whole project can be shown where the user has it."""
+    """The service gets mounts of its own: replicated files are where the user has them, the rest can only be read."""
 
     @property
     def root(self) -> Path:
@@ -84,6 +84,7 @@ def _app_config(run: RunConfig, layout: Layout, port: int) -> AppConfig:
         place=layout.place if copied else None,
         project=str(layout.copy) if copied else None,
         home=None if layout.seen == layout.home else str(layout.home),
+        protected=str(layout.root) if copied and layout.may_mount else None,
     )
 
 
@@ -118,10 +119,11 @@ def files_directory(run: RunConfig) -> Path | None:
     return directory
 
 
-def refuse_unreached_files(run: RunConfig, project: Project | None) -> None:
+def refuse_unreached_files(run: RunConfig, project: Project | None, *, may_mount: bool = False) -> None:
     """Raise Misuse if nothing leads the service to its working copy. It would write where nothing is replicated."""
     in_project = project is not None and (project.whole or project.link_to_files)
-    if run.files and not (in_project or run.host.mounted or any("{files}" in word for word in run.command)):
+    mounted = run.host.mounted or (may_mount and Path(run.files).expanduser().is_absolute())
+    if run.files and not (in_project or mounted or any("{files}" in word for word in run.command)):
         what = f"{run.files} is no part of the project, so the service would not find its copy - --files"
         raise Misuse(what, "write {files} where the command names the directory, as in `env DATA={files} ./app`")
 

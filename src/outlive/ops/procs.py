@@ -115,13 +115,12 @@ def show_home(directory: Path) -> None:
     """
     with contextlib.suppress(OSError):  # whoever may not make it may not mount either, and is told so
         HOME.mkdir(parents=True, exist_ok=True)
-    if (
-        _libc.unshare(_CLONE_NEWNS)
-        or _libc.mount(None, b"/", None, _MS_REC | _MS_SLAVE, None)
-        or _libc.mount(os.fsencode(directory), os.fsencode(HOME), None, _MS_BIND, None)
-    ):
-        why = os.strerror(ctypes.get_errno())
-        raise Misuse(f"{directory} can't be shown at {HOME}: {why}", "run as root, with the right to mount")
+    try:
+        _unshare_mounts()
+        mount(directory, HOME)
+    except OSError as error:
+        what = f"{directory} can't be shown at {HOME}: {error.strerror}"
+        raise Misuse(what, "run as root, with the right to mount") from error
 
 
 def enter_copy(work: Path, shown: Path) -> None:
@@ -132,17 +131,37 @@ def enter_copy(work: Path, shown: Path) -> None:
     if work != shown:
         with contextlib.suppress(FileExistsError):
             OWN.mkdir()
-        _check(_libc.unshare(_CLONE_NEWNS))
-        _check(_libc.mount(None, b"/", None, _MS_REC | _MS_SLAVE, None))
-        _check(_libc.mount(os.fsencode(shown), os.fsencode(OWN), None, _MS_BIND, None))
-        _check(_libc.mount(None, os.fsencode(OWN), None, _MS_BIND | _MS_REMOUNT | _MS_RDONLY, None))
-        _check(_libc.mount(os.fsencode(work), os.fsencode(shown), None, _MS_BIND, None))
+        _unshare_mounts()
+        _mount_read_only(shown, OWN)
+        mount(work, shown)
     os.chdir(shown)
+
+
+def protect(project: Path) -> None:
+    """Make a directory read-only for this process and its children. Safe between fork and exec. Raises OSError."""
+    _unshare_mounts()
+    _mount_read_only(project, project)
+
+
+def mount(directory: Path, at: Path) -> None:
+    """Show a directory at another path too, with all that is mounted below it. Raises OSError."""
+    _check(_libc.mount(os.fsencode(directory), os.fsencode(at), None, _MS_BIND | _MS_REC, None))
+
+
+def _mount_read_only(directory: Path, at: Path) -> None:
+    mount(directory, at)
+    kept = os.statvfs(at).f_flag & (os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC)  # a container may not drop these
+    _check(_libc.mount(None, os.fsencode(at), None, _MS_BIND | _MS_REMOUNT | _MS_RDONLY | kept, None))
+
+
+def _unshare_mounts() -> None:
+    _check(_libc.unshare(_CLONE_NEWNS))
+    _check(_libc.mount(None, b"/", None, _MS_REC | _MS_SLAVE, None))
 
 
 def _check(result: int) -> None:
     if result:
-        raise OSError(ctypes.get_errno(), "the project can't be shown where it was")
+        raise OSError(number := ctypes.get_errno(), os.strerror(number))
 
 
 @functools.cache

@@ -76,7 +76,7 @@ class Supervisor:
         plan = ports.plan(run, cluster.members)  # before the project is copied, which may take its time
         linked = OWN if files == Path.cwd() and may_show_home() else None
         self._project = Project(Path.cwd(), large=run.copy, files=files, linked=linked)
-        layout.refuse_unreached_files(run, self._project)
+        layout.refuse_unreached_files(run, self._project, may_mount=may_show_home())
         draft = directory.project.with_suffix(".new")  # a run that is refused leaves the files of the one before
         version = Version(run.command, self._project.copy(draft))
         if self._project.whole and cluster.versions:

@@ -175,7 +175,9 @@ class CommandDriver:
         env: Mapping[str, str],
         processes: Processes,
         directory: Path | None = None,
+        before_exec: Callable[[], None] = lambda: None,
     ) -> None:
+        self._before_exec = before_exec
         self._capture_command = list(capture_command)
         self._restore_command = list(restore_command)
         self._env = {**env, MARK: processes.name}
@@ -201,6 +203,11 @@ class CommandDriver:
             except BrokenPipeError as error:
                 raise Misbehaviour(f"hook {self._restore_command[0]!r} did not read all of the state") from error
 
+    def _enter(self) -> None:
+        """Run in the hook, between fork and exec."""
+        self._processes.enter()
+        self._before_exec()
+
     @contextlib.contextmanager
     def _running(
         self, command: list[str], env: Mapping[str, str], stdin: int, stdout: int
@@ -214,7 +221,7 @@ class CommandDriver:
                 stdin=stdin,
                 stdout=stdout,
                 start_new_session=True,
-                preexec_fn=self._processes.enter,
+                preexec_fn=self._enter,
             )
         except (OSError, subprocess.SubprocessError) as error:
             raise Misbehaviour(f"hook {command[0]!r} can't be started: {error}") from error
