@@ -150,7 +150,7 @@ class AppConfig(Struct, frozen=True, forbid_unknown_fields=True):
     """The service's own directory, told to it as OUTLIVE_STATE_DIR; emptied before each start but in `contract`."""
     place: str | None = None
     """Its working directory, made anew before each start but in `contract`; without one, the sidecar's."""
-    project: str | None = None
+    template: str | None = None
     """A directory, of which `place` is made as a copy."""
     home: str | None = None
     """A directory that sidecar and service find at /run/outlive, whichever copy they are; takes the right to mount."""

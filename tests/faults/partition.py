@@ -42,7 +42,7 @@ class FilesLab(Lab):
             address=address(number, 3000),
             command=[sys.executable, "-m", "uvicorn", "--no-access-log", "account:app"],
             place=str(home / "place"),
-            project=str(project),
+            template=str(project),
         )
         files = FilesConfig(
             own=str(own), work=str(home / "work"), project=str(project), shown="", gate=address(number, 7200)

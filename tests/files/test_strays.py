@@ -57,6 +57,14 @@ def test_another_program_on_the_same_port_is_named(tmp_path: Path) -> None:
 
 
 def test_a_working_copy_may_be_known_by_another_path(tmp_path: Path) -> None:
+    (tmp_path / "work").symlink_to(tmp_path)
     with (tmp_path / "notes.db").open("wb"):
         assert str(tmp_path / "notes.db") in strays([os.getpid()], tmp_path / "work")
         assert str(tmp_path / "notes.db") not in strays([os.getpid()], tmp_path / "work", tmp_path)
+
+
+def test_the_other_path_does_not_count_if_it_leads_elsewhere(tmp_path: Path) -> None:
+    """The user has deleted the directory that the working copy was mounted over, and made a new one."""
+    (tmp_path / "work").mkdir()
+    with (tmp_path / "notes.db").open("wb"):
+        assert str(tmp_path / "notes.db") in strays([os.getpid()], tmp_path / "work", tmp_path)

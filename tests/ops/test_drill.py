@@ -37,7 +37,7 @@ ROWS = [sys.executable, str(APPS / "rows.py")]
 def drilled(tmp_path: Path, command: list[str], **more: Any) -> SidecarConfig:
     place, project, state_dir = (str(tmp_path / name) for name in ("place", "project", "app"))
     (tmp_path / "project").mkdir()
-    app = AppConfig("127.0.0.1:3001", command=command, place=place, project=project, state_dir=state_dir, **more)
+    app = AppConfig("127.0.0.1:3001", command=command, place=place, template=project, state_dir=state_dir, **more)
     return config(tmp_path, app=app, snapshot=SnapshotConfig(driver="http"))
 
 
@@ -58,7 +58,7 @@ def test_a_stand_in_has_a_port_and_places_of_its_own(tmp_path: Path) -> None:
     assert told.app.command == [f"{home}/place/app", f"--listen=:{port}", "--size=30010", str(home / "app")]
     assert told.app.env == {"DB": f"{home}/app/db", "A": "b", "OUTLIVE_REPLICA": "drill"}
     assert (told.app.place, told.app.state_dir, told.data_dir) == (f"{home}/place", f"{home}/app", str(home))
-    assert told.app.project == living.app.project
+    assert told.app.template == living.app.template
     assert (told.snapshot.capture, told.snapshot.restore) == (["get", f"localhost:{port}"], ["put", f"{home}/app/x"])
     file = tmp_path / "stand-in.toml"
     file.write_text(dump(told))

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import functools
 import signal
 import subprocess
 import sys
-from pathlib import Path
 
 import psutil
 import pytest
 
-from outlive.ops.procs import HOME, OWN, enter_copy, may_show_home, never_wait_for_disk, show_home
+from outlive.ops.procs import never_wait_for_disk
 
 CHILD = """
 import os, signal, sys
@@ -27,17 +25,6 @@ signal.pause()
 """
 
 
-@pytest.mark.slow  # it takes root, as other slow tests do
-def test_a_directory_is_shown_to_one_process_and_its_children_alone(tmp_path: Path) -> None:
-    assert may_show_home()
-    for name in ("one", "two"):
-        (tmp_path / name).mkdir()
-        write = ["sh", "-c", f"cd {HOME} && pwd -P > {name}"]
-        subprocess.run(write, preexec_fn=functools.partial(show_home, tmp_path / name), check=True)
-        assert (tmp_path / name / name).read_text() == f"{HOME}\n"
-    assert not any(HOME.iterdir())
-
-
 @pytest.mark.slow  # it takes root, too
 @pytest.mark.parametrize("call", ["fsync", "fdatasync"])
 def test_who_never_waits_for_the_disk_is_told_that_all_is_there(call: str) -> None:
@@ -45,26 +32,6 @@ def test_who_never_waits_for_the_disk_is_told_that_all_is_there(call: str) -> No
     command = ["sh", "-c", f"{sys.executable} -c 'import os; os.{call}(1)'; exit $?"]
     assert subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL).returncode == 1
     subprocess.run(command, stdout=subprocess.PIPE, preexec_fn=never_wait_for_disk, check=True)
-
-
-@pytest.mark.slow  # it takes root, as other slow tests do
-def test_a_copy_is_shown_in_the_place_of_the_original(tmp_path: Path) -> None:
-    """The original is at another path, and can't be written there."""
-    home, original = tmp_path / "home", tmp_path / "original"
-    (home / "work").mkdir(parents=True)
-    original.mkdir()
-    (original / "file").write_text("mine")
-
-    def enter() -> None:
-        show_home(home)
-        enter_copy(HOME / "work", original)
-
-    script = f"pwd -P; ls; cat {OWN}/file; echo written > file; echo written > {OWN}/file"
-    done = subprocess.run(["sh", "-c", script], preexec_fn=enter, capture_output=True, text=True)
-    assert done.stdout == f"{original}\nmine"
-    assert "Read-only file system" in done.stderr
-    assert (original / "file").read_text() == "mine"
-    assert (home / "work" / "file").read_text() == "written\n"
 
 
 def test_a_child_ends_with_a_killed_parent() -> None:

@@ -18,7 +18,7 @@ from outlive.config import RouteConfig, RunConfig, SnapshotConfig, load_sidecar
 from outlive.errors import Misuse
 from outlive.ops import ports, supervisor
 from outlive.ops.layout import refuse_missing_program
-from outlive.ops.procs import HOME
+from outlive.ops.mounts import HOME
 from outlive.ops.project import Project
 from outlive.ops.rundir import ClusterInfo, RunDirectory
 from outlive.ops.supervisor import sidecar_configs
@@ -131,7 +131,7 @@ def test_a_second_run_is_refused(start: Callable[..., Running]) -> None:
 
 @pytest.mark.parametrize("shown", [True, False])
 def test_sidecar_settings_of_a_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, shown: bool) -> None:
-    monkeypatch.setattr(supervisor, "may_show_home", lambda: shown)
+    monkeypatch.setattr(supervisor, "may_mount", lambda: shown)
     project = tmp_path / "project"
     project.mkdir()
     monkeypatch.setenv("DATABASE_URL", f"sqlite:///{project}/todo.db")
@@ -164,7 +164,7 @@ def test_sidecar_settings_of_a_run(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         assert config.app.command == ["app", f"--listen=:{each.app}", script, f"--files={seen}/app", "{other}"]
         assert (config.data_dir, config.app.home) == (str(home / "data"), str(home) if shown else None)
         assert (config.app.state_dir, config.app.place) == (str(seen / "app"), str(seen / "place"))
-        assert config.app.project == str(tmp_path / "project")
+        assert config.app.template == str(tmp_path / "project")
         assert config.app.env["PWD"] == config.app.place
         assert config.app.env["DATABASE_URL"] == f"sqlite:///{seen}/place/todo.db"
         assert config.snapshot.capture == ["sqlite3", f"{seen}/app/todo.db"]
@@ -187,7 +187,7 @@ def test_a_project_that_is_replicated_whole_is_found_where_it_was(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, shown: bool
 ) -> None:
     """Where nobody may mount, each replica has it at a path of its own."""
-    monkeypatch.setattr(supervisor, "may_show_home", lambda: shown)
+    monkeypatch.setattr(supervisor, "may_mount", lambda: shown)
     (project := tmp_path / "project").mkdir()
     monkeypatch.chdir(project)
     monkeypatch.setenv("DATABASE_URL", f"sqlite:///{project}/todo.db")
@@ -200,4 +200,4 @@ def test_a_project_that_is_replicated_whole_is_found_where_it_was(
     assert (config.files.own, config.files.shown) == (str(directory.project), str(place))
     assert config.app.command == ["app", f"{place}/app.py"]
     assert config.app.env.get("DATABASE_URL", os.environ["DATABASE_URL"]) == f"sqlite:///{place}/todo.db"
-    assert (config.app.place, config.app.project) == (None, None), "nobody makes the user's directory anew"
+    assert (config.app.place, config.app.template) == (None, None), "nobody makes the user's directory anew"

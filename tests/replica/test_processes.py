@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -9,9 +11,13 @@ from pathlib import Path
 
 import psutil
 import pytest
+from tests.replica.parts import free_address
+from tests.replica.test_service import LISTEN, nothing
 
 from outlive.replica import processes
+from outlive.replica.place import Place
 from outlive.replica.processes import MARK, ControlGroup, Family, Processes, processes_of
+from outlive.replica.service import ChildService
 
 THREE = """
 import subprocess, sys, time
@@ -138,3 +144,17 @@ def test_without_a_control_group_the_mark_has_to_do(tmp_path: Path, monkeypatch:
     assert isinstance(processes_of(tmp_path), Family)
     with pytest.raises(OSError, match="cgroup"):
         ControlGroup(tmp_path / "group")
+
+
+async def test_a_service_is_not_started_while_its_processes_stand_still(tmp_path: Path) -> None:
+    processes, command = processes_of(tmp_path), [sys.executable, "-c", LISTEN]
+    address = free_address()
+    environment = {**os.environ, "PORT": address.rpartition(":")[2]}
+    service = ChildService(command, environment, address, nothing, Place(), processes)
+    async with processes.still:
+        starting = asyncio.create_task(service.start_fresh())
+        await asyncio.wait([starting], timeout=0.3)
+        assert service.pid is None
+    await starting
+    assert service.pid is not None
+    await service.close()

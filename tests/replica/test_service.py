@@ -567,16 +567,17 @@ async def test_an_address_that_refuses_everywhere_has_no_listener(host: str) -> 
     assert await listens(host, int(free_address().rpartition(":")[2])) is False
 
 
-async def test_a_service_is_not_started_while_its_processes_stand_still(tmp_path: Path) -> None:
-    processes, command = processes_of(tmp_path), [sys.executable, "-c", LISTEN]
-    address = free_address()
+async def test_a_service_whose_mounts_fail_is_tried_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail_once() -> None:
+        if not (tmp_path / "tried").exists():
+            (tmp_path / "tried").touch()
+            raise OSError(errno.ENOMEM, "no room for a namespace")
+
+    monkeypatch.setattr(limits, "BACKOFF_SECONDS_MAX", 0.01)
+    address, command = free_address(), [sys.executable, "-c", LISTEN]
     environment = {**os.environ, "PORT": address.rpartition(":")[2]}
-    service = ChildService(command, environment, address, nothing, Place(), processes)
-    async with processes.still:
-        starting = asyncio.create_task(service.start_fresh())
-        await asyncio.wait([starting], timeout=0.3)
-        assert service.pid is None
-    await starting
+    service = ChildService(command, environment, address, fail_once, Place(), processes_of(tmp_path))
+    await service.start_fresh()
     assert service.pid is not None
     await service.close()
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 
 import structlog
@@ -66,10 +66,23 @@ def strays(pids: Iterable[int], work: Path, shown: Path | None = None) -> set[st
 
     They may know that as `shown`. Beside `work` are the other directories of this copy, wherever they may be.
     """
-    found = {one.name for one in descriptors(pids) if one.number > _LAST_STANDARD_STREAM}  # those come from us
-    inside = (str(work) + "/", str(shown or work) + "/")
-    elsewhere = {name for name in found if not name.startswith(inside) and not LOGS.search(name)}
+    elsewhere = {name for pid in pids for name in _outside(pid, work, shown) if not LOGS.search(name)}
     return {name for name in elsewhere if Path(name).is_relative_to(work.parent) or not PASSING.match(name)}
+
+
+def _outside(pid: int, work: Path, shown: Path | None) -> Iterator[str]:
+    inside = (f"{work}/", f"{shown}/") if shown and not _is_unmounted(pid, work, shown) else (f"{work}/",)
+    for one in descriptors([pid]):
+        if one.number > _LAST_STANDARD_STREAM and not one.name.startswith(inside):  # those come from us
+            yield one.name
+
+
+def _is_unmounted(pid: int, work: Path, shown: Path) -> bool:
+    """Say whether a process finds another directory at `shown`. A mount ends when the user deletes what it covers."""
+    try:
+        return not work.samefile(f"/proc/{pid}/root{shown}")
+    except OSError:
+        return False
 
 
 def open_addresses(pids: Iterable[int]) -> set[str]:

@@ -1,12 +1,11 @@
 """The rooms of one replica, built from its settings: where the names of a configuration become objects.
 
-Nothing here lives or decides. The order is from the disk outwards; what a room needs of another is handed to it.
+They are built from the disk outwards, and `sidecar` runs them. What a room needs of another is handed to it.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
 import os
 import random
@@ -27,7 +26,8 @@ from outlive.intercept.front import Front, FrontOptions
 from outlive.intercept.policy import Mode, Route, RoutePolicy
 from outlive.intercept.server import HttpServer, ServerOptions
 from outlive.ops import drill
-from outlive.ops.procs import die_with_parent, enter_copy, mount, never_wait_for_disk, protect, weigh_session
+from outlive.ops.mounts import enter_mounts
+from outlive.ops.procs import die_with_parent, never_wait_for_disk, weigh_session
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.checkpoints import Schedule
@@ -121,7 +121,7 @@ def service(config: SidecarConfig, *, presumed_fresh: bool, processes: Processes
         weigh_session()
         if config.files is not None:
             never_wait_for_disk()
-        _enter_mounts(config)
+        enter_mounts(config)
 
     return ChildService(
         app.command,
@@ -136,24 +136,12 @@ def service(config: SidecarConfig, *, presumed_fresh: bool, processes: Processes
     )
 
 
-def _enter_mounts(config: SidecarConfig) -> None:
-    """Keep a process of the service from the user's files, whatever path it has for them. Between fork and exec."""
-    files = config.files
-    if files is not None and files.shown:
-        enter_copy(Path(files.work), Path(files.shown))
-    elif config.app.protected is not None:
-        with contextlib.suppress(FileNotFoundError):  # the user may have moved it since, for it is not needed
-            protect(Path(config.app.protected))
-            if files is not None:
-                mount(Path(files.work), Path(files.own))
-
-
 def place(config: SidecarConfig) -> Place:
     """Where the service runs."""
-    directory, project, state_dir = (
-        None if path is None else Path(path) for path in (config.app.place, config.app.project, config.app.state_dir)
+    directory, template, state_dir = (
+        None if path is None else Path(path) for path in (config.app.place, config.app.template, config.app.state_dir)
     )
-    return Place(directory, project, state_dir, lasting=config.state == "contract")
+    return Place(directory, template, state_dir, lasting=config.state == "contract")
 
 
 def driver(config: SidecarConfig) -> StateDriver | None:
@@ -169,7 +157,7 @@ def driver(config: SidecarConfig) -> StateDriver | None:
         processes = processes_of(Path(config.data_dir))
         if app.command is None:
             processes.kill()  # hooks of an earlier sidecar; where we start the service, that ends them
-        directory, enter = place(config).directory, functools.partial(_enter_mounts, config)
+        directory, enter = place(config).directory, functools.partial(enter_mounts, config)
         return CommandDriver(snapshot.capture, snapshot.restore, environment, processes, directory, enter)
     return None
 

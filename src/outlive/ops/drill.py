@@ -21,7 +21,8 @@ import msgspec
 from outlive import limits
 from outlive.config import SidecarConfig
 from outlive.ops import ports
-from outlive.ops.procs import HOME, die_with_parent, give_way
+from outlive.ops.mounts import HOME
+from outlive.ops.procs import die_with_parent, give_way
 from outlive.replica.drill import Stage
 from outlive.replica.stand_in import DrillReport
 from outlive.strict_toml import dump

@@ -82,7 +82,7 @@ def _app_config(run: RunConfig, layout: Layout, port: int) -> AppConfig:
         pipeline=run.pipeline,
         state_dir=str(layout.seen / "app"),
         place=layout.place if copied else None,
-        project=str(layout.copy) if copied else None,
+        template=str(layout.copy) if copied else None,
         home=None if layout.seen == layout.home else str(layout.home),
         protected=str(layout.root) if copied and layout.may_mount else None,
     )

@@ -1,5 +1,4 @@
-"""Children that cannot outlive their parent, stand back behind all others, find a directory elsewhere, or never wait
-for the disk.
+"""Children that cannot outlive their parent, stand back behind all others, or never wait for the disk.
 
 The kernel's parent-death signal (prctl(2), PR_SET_PDEATHSIG) is used rather than a heartbeat: it also works when the
 parent got SIGKILL. It is bound to the parent's thread, so children are started from main threads only, and it is lost
@@ -10,22 +9,11 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
-import functools
 import os
 import signal
 import struct
-import subprocess
-from pathlib import Path
 from typing import NamedTuple
 
-from outlive.errors import Misuse
-
-HOME = Path("/run/outlive")
-"""Where each copy of a service finds its directories: a path that it stores or answers leads to the same at all."""
-OWN = HOME / "own"
-"""Where a service that runs in the place of the user's project finds that, and may only read it."""
-_CLONE_NEWNS = 0x20000
-_MS_RDONLY, _MS_REMOUNT, _MS_BIND, _MS_REC, _MS_SLAVE = 0x1, 0x20, 0x1000, 0x4000, 0x80000
 _PR_SET_PDEATHSIG = 1
 _MODEST = 5
 """A third of what an equal would get where all want the processor; with 19 a service would hardly start there."""
@@ -106,71 +94,6 @@ def weigh_session() -> None:
     The kernel weighs sessions first, and each begins with a niceness of 0 (sched(7), "The autogroup feature").
     """
     _prefer("/proc/self/autogroup", os.nice(0))
-
-
-def show_home(directory: Path) -> None:
-    """Show a directory at HOME to this process and its children alone. Raises Misuse.
-
-    Call it before any thread is started; it is safe between fork and exec.
-    """
-    with contextlib.suppress(OSError):  # whoever may not make it may not mount either, and is told so
-        HOME.mkdir(parents=True, exist_ok=True)
-    try:
-        _unshare_mounts()
-        mount(directory, HOME)
-    except OSError as error:
-        what = f"{directory} can't be shown at {HOME}: {error.strerror}"
-        raise Misuse(what, "run as root, with the right to mount") from error
-
-
-def enter_copy(work: Path, shown: Path) -> None:
-    """Go to `shown`, where this process and its children alone find `work`; what is there for others is at OWN.
-
-    Safe between fork and exec. Raises OSError.
-    """
-    if work != shown:
-        with contextlib.suppress(FileExistsError):
-            OWN.mkdir()
-        _unshare_mounts()
-        _mount_read_only(shown, OWN)
-        mount(work, shown)
-    os.chdir(shown)
-
-
-def protect(project: Path) -> None:
-    """Make a directory read-only for this process and its children. Safe between fork and exec. Raises OSError."""
-    _unshare_mounts()
-    _mount_read_only(project, project)
-
-
-def mount(directory: Path, at: Path) -> None:
-    """Show a directory at another path too, with all that is mounted below it. Raises OSError."""
-    _check(_libc.mount(os.fsencode(directory), os.fsencode(at), None, _MS_BIND | _MS_REC, None))
-
-
-def _mount_read_only(directory: Path, at: Path) -> None:
-    mount(directory, at)
-    kept = os.statvfs(at).f_flag & (os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC)  # a container may not drop these
-    _check(_libc.mount(None, os.fsencode(at), None, _MS_BIND | _MS_REMOUNT | _MS_RDONLY | kept, None))
-
-
-def _unshare_mounts() -> None:
-    _check(_libc.unshare(_CLONE_NEWNS))
-    _check(_libc.mount(None, b"/", None, _MS_REC | _MS_SLAVE, None))
-
-
-def _check(result: int) -> None:
-    if result:
-        raise OSError(number := ctypes.get_errno(), os.strerror(number))
-
-
-@functools.cache
-def may_show_home() -> bool:
-    """Say whether `show_home` works here. It takes root, and in most containers more than that."""
-    try:
-        return subprocess.run(["true"], preexec_fn=lambda: show_home(HOME), check=False).returncode == 0
-    except subprocess.SubprocessError:
-        return False
 
 
 def _prefer(file: str, value: int) -> None:

@@ -32,7 +32,8 @@ from outlive.ops.admin import Admin, commit_latency
 from outlive.ops.by_files import ByFiles
 from outlive.ops.by_requests import ByRequests
 from outlive.ops.members import Members
-from outlive.ops.procs import die_with_parent, show_home
+from outlive.ops.mounts import show_home
+from outlive.ops.procs import die_with_parent
 from outlive.ops.progress import Progress
 from outlive.ops.way import Way
 from outlive.replica.quorum_watch import QuorumWatch

@@ -18,7 +18,7 @@ from outlive import limits
 from outlive.config import SidecarConfig, load_sidecar
 from outlive.ops import compose
 from outlive.ops.drill import REPORT, SETTINGS
-from outlive.ops.procs import show_home
+from outlive.ops.mounts import show_home
 from outlive.replica.drill import WORK, copied_log
 from outlive.replica.read_back import GIVEN_BACK
 from outlive.replica.stand_in import DrillReport, StandIn, carry_out, not_taken_back

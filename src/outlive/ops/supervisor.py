@@ -33,8 +33,8 @@ from outlive.ops.changes import Changes
 from outlive.ops.child import Child
 from outlive.ops.control import Control
 from outlive.ops.layout import files_directory, refuse_missing_program
+from outlive.ops.mounts import HOME, OWN, may_mount
 from outlive.ops.ports import HOST, PortPlan, ReplicaPorts
-from outlive.ops.procs import HOME, OWN, may_show_home
 from outlive.ops.project import Project
 from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo
 from outlive.ops.version import Version
@@ -74,9 +74,9 @@ class Supervisor:
         self._own = claim_files(run, directory)
         cluster = directory.keep_to_files(cluster, os.path.relpath(files) if files else "")
         plan = ports.plan(run, cluster.members)  # before the project is copied, which may take its time
-        linked = OWN if files == Path.cwd() and may_show_home() else None
+        linked = OWN if files == Path.cwd() and may_mount() else None
         self._project = Project(Path.cwd(), large=run.copy, files=files, linked=linked)
-        layout.refuse_unreached_files(run, self._project, may_mount=may_show_home())
+        layout.refuse_unreached_files(run, self._project, may_mount=may_mount())
         draft = directory.project.with_suffix(".new")  # a run that is refused leaves the files of the one before
         version = Version(run.command, self._project.copy(draft))
         if self._project.whole and cluster.versions:
@@ -328,10 +328,10 @@ def sidecar_config(
     """The settings of one sidecar; makes its directory."""
     home = directory.replica(f"r{number}")
     home.mkdir(parents=True, exist_ok=True)
-    seen = HOME if may_show_home() else home
+    seen = HOME if may_mount() else home
     return layout.sidecar_config(
         run,
-        layout.Layout(home, seen, project, directory.project, may_mount=may_show_home()),
+        layout.Layout(home, seen, project, directory.project, may_mount=may_mount()),
         each.app,
         f"{HOST}:{each.gate}",
         cluster=cluster.cluster,

@@ -101,13 +101,13 @@ class Inquest:
         if self._good >= self._bad or self._is_dropped():
             self._close()
             return
-        place = self._bad
+        index = self._bad
         if self._ends > 2 and self._bad - self._good > 1:
-            place = (self._good + self._bad) // 2
+            index = (self._good + self._bad) // 2
         elif self._ends > 2:
             await self._try_without()
-        await self._rest(place, limits.REST_SECONDS)
-        self._good = place
+        await self._rest(index, limits.REST_SECONDS)
+        self._good = index
 
     async def _try_without(self) -> None:
         """See that the service lives while it is not sent the command: each time longer, for it may end by time."""

@@ -24,7 +24,7 @@ class Place(NamedTuple):
 
     directory: Path | None = None
     """Its working directory; None: that of its sidecar."""
-    project: Path | None = None
+    template: Path | None = None
     """What the working directory holds at a first start."""
     state_dir: Path | None = None
     """Empty at a first start."""
@@ -33,7 +33,7 @@ class Place(NamedTuple):
     def prepare(self, *, anew: bool = False) -> None:
         """See that all is there for a start, as for the first one if `anew`. Blocks. Raises StorageBroken."""
         try:
-            for directory, contents in ((self.directory, self.project), (self.state_dir, None)):
+            for directory, contents in ((self.directory, self.template), (self.state_dir, None)):
                 if directory is not None and (anew or not (self.lasting and directory.exists())):
                     _make(directory, contents, durable=self.lasting)
         except OSError as error:
@@ -44,9 +44,9 @@ class Place(NamedTuple):
 
     def strays(self) -> list[str]:
         """Name the files and directories that the service changed in its working directory, caches left out."""
-        if self.directory is None or self.project is None:
+        if self.directory is None or self.template is None:
             return []
-        before, now = _files(self.project), _files(self.directory)
+        before, now = _files(self.template), _files(self.directory)
         return sorted(name for name in before.keys() | now.keys() if before.get(name) != now.get(name))
 
 

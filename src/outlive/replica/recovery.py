@@ -84,7 +84,7 @@ class Recovery:
         applier.on_call_failed = self._failed.put_nowait
         self._majority.on_rebuild = self._on_difference
         self._majority.agreement.keeps_each_answer = mode == "contract"
-        self._majority.believes_503 = mode == "contract"  # such a service has told its last index, so it has loaded
+        self._majority.believes_503 |= mode == "contract"  # it has told its last index, so it has loaded
 
     @property
     def state(self) -> State:
@@ -326,8 +326,9 @@ class Recovery:
             self._majority.rulings.failed(first, cause, alone=alone)
 
     def _note_end(self) -> None:
-        """Have it looked into why the service ended, unless that is asked of a command that nobody has answered yet.
+        """Open an inquest if the service ended while it was idle (the index is 0 then), or at an agreed command.
 
+        A command that nobody has answered yet becomes a suspect instead.
         Call it before `_suspect`, which makes the applier forget what was at the service.
         """
         if self._applier.current_index <= self._majority.agreement.agreed:

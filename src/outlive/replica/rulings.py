@@ -228,8 +228,8 @@ class Rulings:
         if self._ordering.status().role == "leader":
             return True
         members = self._ordering.membership.members
-        place = 1 + (members.index(self._me) if self._me in members else len(members))
-        return self._loop.time() - self._held.began_at > place * limits.TRIAL_SECONDS
+        rank = 1 + (members.index(self._me) if self._me in members else len(members))
+        return self._loop.time() - self._held.began_at > rank * limits.TRIAL_SECONDS
 
     # --- what happened here ------------------------------------------------------------------------------------------
 

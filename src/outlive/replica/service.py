@@ -1,11 +1,13 @@
 """The service's process: started, watched and restarted as our child, or merely watched as a neighbour.
 
-A child dies with its sidecar. It may be several processes, and the end of any that held its socket once it was ready is
-its end (see `listeners`). All that it has started is killed with it (see `processes`), by the next sidecar if need
-be, for whoever still listens on the port could be taken for the fresh service. A neighbour (a container beside
-ours) can't be restarted from here: `restart_wanted` is shown at the admin listener, where a liveness probe of the
-neighbour's container finds it, and the neighbour counts as fresh once it was seen not to listen and then to listen
-again.
+A child dies with its sidecar. It may be several processes, and the end of any that listened once it was ready is its
+end (see `listeners`): on its own port, or on any if its state may be in memory. All that it has started is killed
+with it (see `processes`), by the next sidecar if need be. Otherwise whoever still listens on the port could be taken
+for the fresh service.
+
+A neighbour (a container beside ours) can't be restarted from here. `restart_wanted` is shown at the admin listener,
+where a liveness probe of the neighbour's container finds it. The neighbour counts as fresh once it was seen not to
+listen, and then to listen again.
 """
 
 from __future__ import annotations
@@ -286,6 +288,8 @@ class ChildService:
                     hint = f"check the command {self._command[0]!r}"
                     raise Misuse(f"the service can't be started: {error}", hint) from error
                 log.warning("the service can't be started yet", why=error.strerror)
+            except subprocess.SubprocessError:
+                log.warning("the service can't be started yet", why="its control group or its mounts can't be entered")
             await asyncio.sleep(limits.BACKOFF_SECONDS_MAX)
 
     def _enter(self) -> None:

@@ -22,7 +22,7 @@ from outlive.errors import IdentityRefused, Misuse
 from outlive.ops import layout
 from outlive.ops.hosts.seat import FILE, Seat
 from outlive.ops.layout import Layout
-from outlive.ops.procs import OWN, may_show_home
+from outlive.ops.mounts import OWN, may_mount
 from outlive.ops.project import WORK, Project
 from outlive.ops.version import Stopped, Version, drop_place
 from outlive.storage import Identity
@@ -101,8 +101,7 @@ def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
     files = layout.files_directory(run)
     if mounted and not (os.path.isdir(mounted) and (home / WORK).is_dir() and (home / WORK).samefile(mounted)):
         raise Misuse(f"{home / WORK} is not mounted at {mounted} - host.mounted", "nothing there would be replicated")
-    may_mount = files == here and may_show_home()
-    linked = OWN if may_mount else None
+    linked = OWN if files == here and may_mount() else None
     project = None if _runs_in_place(run) else Project(here, large=run.copy, files=files, linked=linked)
     layout.refuse_unreached_files(run, project)
     digests = project.copy(home / "project.new") if project else {}
@@ -112,7 +111,7 @@ def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
     if project is not None:
         remove_tree(home / "project")
         (home / "project.new").rename(home / "project")
-    return Layout(home, home, project, home / "project", may_mount=may_mount), served
+    return Layout(home, home, project, home / "project", may_mount=project is not None and may_mount()), served
 
 
 def _admit(run: RunConfig, seat: Seat, now: Served, data: Path) -> None:

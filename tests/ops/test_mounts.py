@@ -1,0 +1,77 @@
+"""What a process finds at a path, once it has mounts of its own."""
+
+from __future__ import annotations
+
+import functools
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from outlive.config import AppConfig, FilesConfig, SidecarConfig
+from outlive.ops.mounts import HOME, OWN, enter_copy, enter_mounts, may_mount, protect, show_home
+
+pytestmark = pytest.mark.slow  # it takes root, as other slow tests do
+
+
+def test_a_directory_is_shown_to_one_process_and_its_children_alone(tmp_path: Path) -> None:
+    assert may_mount()
+    for name in ("one", "two"):
+        (tmp_path / name).mkdir()
+        write = ["sh", "-c", f"cd {HOME} && pwd -P > {name}"]
+        subprocess.run(write, preexec_fn=functools.partial(show_home, tmp_path / name), check=True)
+        assert (tmp_path / name / name).read_text() == f"{HOME}\n"
+    assert not any(HOME.iterdir())
+
+
+def test_a_copy_is_shown_in_the_place_of_the_original(tmp_path: Path) -> None:
+    """The original is at another path, and can't be written there."""
+    home, original = tmp_path / "home", tmp_path / "original"
+    (home / "work").mkdir(parents=True)
+    original.mkdir()
+    (original / "file").write_text("mine")
+
+    def enter() -> None:
+        show_home(home)
+        enter_copy(HOME / "work", original)
+
+    script = f"pwd -P; ls; cat {OWN}/file; echo written > file; echo written > {OWN}/file"
+    done = subprocess.run(["sh", "-c", script], preexec_fn=enter, capture_output=True, text=True)
+    assert done.stdout == f"{original}\nmine"
+    assert "Read-only file system" in done.stderr
+    assert (original / "file").read_text() == "mine"
+    assert (home / "work" / "file").read_text() == "written\n"
+
+
+def test_what_is_mounted_in_a_project_is_read_only_too(tmp_path: Path) -> None:
+    project, volume = tmp_path / "project", tmp_path / "volume"
+    (project / "data").mkdir(parents=True)
+    volume.mkdir()
+    (volume / "file").write_text("mine")
+
+    def enter() -> None:
+        show_home(tmp_path)  # for the namespace
+        subprocess.run(["mount", "--bind", volume, project / "data"], check=True)
+        protect(project)
+
+    script = f"cd {project}; cat data/file; echo written > file; echo written > data/file"
+    done = subprocess.run(["sh", "-c", script], preexec_fn=enter, capture_output=True, text=True)
+    assert (done.stdout, done.stderr.count("Read-only file system")) == ("mine", 2)
+
+
+def test_the_replicated_files_are_at_their_path_though_the_project_is_gone(tmp_path: Path) -> None:
+    own, work = tmp_path / "own", tmp_path / "work"
+    own.mkdir()
+    work.mkdir()
+    config = SidecarConfig(
+        cluster="c",
+        replica=1,
+        peers={"1": "127.0.0.1:1"},
+        client="127.0.0.1:2",
+        admin="127.0.0.1:3",
+        data_dir=str(tmp_path),
+        app=AppConfig("127.0.0.1:4", protected=str(tmp_path / "gone")),
+        files=FilesConfig(str(own), str(work), "127.0.0.1:5"),
+    )
+    subprocess.run(["touch", own / "file"], preexec_fn=functools.partial(enter_mounts, config), check=True)
+    assert ([*own.iterdir()], [*work.iterdir()]) == ([], [work / "file"])
