@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import sys
 import time
@@ -165,3 +166,18 @@ def test_what_only_a_read_shows_keeps_the_log_and_outlives_a_restart(clusters: C
     assert noted.are_all_there()
     assert all(one["log_kept"] for one in statuses(noted.cluster))
     assert [json.loads(answer.body) for answer in noted.cluster.ask_apps("/last")] == [{"text": TEXT.decode()}] * 3
+
+
+def test_what_only_the_answer_to_a_write_shows_keeps_the_log_and_outlives_a_restart(clusters: Clusters) -> None:
+    cluster, likes = clusters.start(NOTES, *SNAPSHOTS), itertools.count(1)
+
+    def like() -> bool:
+        with PersistentClient(cluster.urls()) as client:
+            assert json.loads(client.write("/like", b"").body) == {"likes": next(likes)}
+        return all(one["log_kept"] for one in statuses(cluster))
+
+    eventually(like, 60, "all know that a drill has failed")
+    assert "changes POST /like, its answer" in drilled(statuses(cluster), "failed")[0]["snapshots"]["drill"]["why"]
+    cluster.kill_everything()
+    cluster = clusters.start(NOTES, *SNAPSHOTS)
+    assert like()

@@ -181,6 +181,29 @@ async def test_only_a_lasting_failure_of_the_stand_in_stops_writes(
     assert (await drilled.report(ALL)).result == result
 
 
+@pytest.mark.parametrize(
+    ("answers", "ignored", "result"),
+    [
+        ({10: (200, b"likes: 2")}, (), "failed"),
+        ({10: (201, b"")}, (), "failed"),
+        ({10: (200, b"likes: 2")}, ("POST /",), "passed"),
+        ({10: (200, b"")}, (), "passed"),
+        ({10: (502, b""), 11: (200, b"likes: 2")}, (), "passed"),
+    ],
+)
+async def test_an_answer_shows_state_that_both_snapshots_leave_out(
+    drilled: Drilled, answers: dict[int, tuple[int, bytes]], ignored: tuple[str, ...], result: str
+) -> None:
+    """The stand-in answers 200 and nothing, and the living copy gave `answers`."""
+    sessions = SessionTable()
+    for index, (status, body) in answers.items():
+        sessions.store(index, command(index), Outcome(status, b"", body))
+    drilled.sessions = list(sessions.dump())
+    report = await drilled.report(ALL, *ignored)
+    assert report.result == result
+    assert ("a start from a snapshot changes POST /, its answer" in report.why) == (result == "failed")
+
+
 async def test_a_service_that_is_killed_once_goes_on(drilled: Drilled, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REST_SECONDS", 0.01)
     kills: list[asyncio.Task[None]] = []

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import subprocess
 import sys
 import time
 
@@ -95,6 +96,8 @@ def test_several_workers_are_warned_of(services: Services) -> None:
     command = (sys.executable, "-m", "uvicorn", "--workers", "2", "--port", "{port}", "bank:app")
     bank = services.start(command, project=services.project("bank.py"))
     eventually(lambda: "the service has several workers" in bank.log(), 5, "the log says so")
+    status = [sys.executable, "-m", "outlive", "status", "--data-dir", str(bank.data_dir)]
+    eventually(lambda: b"several workers" in subprocess.run(status, capture_output=True).stdout, 20, "status says so")
 
 
 def test_no_snapshot_is_taken_of_a_worker_that_came_later(services: Services) -> None:

@@ -18,6 +18,7 @@ from outlive.ops.drill import why_not
 from outlive.ops.progress import Work, work_of
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.protocols.requests import Request
+from outlive.replica.service import ChildService
 from outlive.transport import Transport
 
 
@@ -113,6 +114,7 @@ class ByRequests:
             "app_pid": copy.service.pid,
             "service_restart_wanted": copy.service.restart_wanted,
             "restarts": copy.service.restarts,
+            "several_workers": isinstance(copy.service, ChildService) and copy.service.several_workers,
             "may_lack": copy.unconfirmed,
             "may_be_lost": copy.majority.may_be_lost,
             "why_rebuilt": copy.recovery.why_rebuilt,

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import signal
 import sys
 from pathlib import Path
@@ -49,13 +50,20 @@ async def _carried_out(config: SidecarConfig, work: Path) -> DrillReport:
     service = compose.service(config, presumed_fresh=False)
     address, depth, ignored = config.app.address, config.app.pipeline, config.snapshot.ignore
     http, samples = compose.http_limits(config), compose.samples(config)
-    stand_in = StandIn(work, service, driver, address, http, config.state, samples, depth, ignored)
+    stand_in = StandIn(work, service, driver, address, http, config.state, samples, depth, ignored, _homes(work))
     given = SnapshotStore(work, config.cluster).held
     if back := SnapshotStore(work / GIVEN_BACK, config.cluster).held:
         lost = stand_in.between(given[0], back[0])
         return not_taken_back(lost) if lost else DrillReport("passed")
     end, start = given
     return await carry_out(stand_in, start, end, copied_log(work))
+
+
+def _homes(work: Path) -> re.Pattern[bytes]:
+    """Return what matches the directory of this stand-in, and that of a living copy here or in the same run."""
+    own, replica = work.parent, work.parents[2]
+    own_path, replica_path, run = (re.escape(os.fsencode(path)) for path in (own, replica, replica.parent))
+    return re.compile(rb"%b|%b/r\d+|%b" % (own_path, run, replica_path))
 
 
 if __name__ == "__main__":

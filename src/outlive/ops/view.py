@@ -150,6 +150,8 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     lines += [
         f"a write may be lost, if it had succeeded just before the replicas went down: {what}" for what in failing
     ]
+    if any(row.get("several_workers") for row in rows):
+        lines.append("the service has several workers: if its state is in memory, reads miss writes, so run just one")
     if files := ", ".join(dict.fromkeys(file for row in rows for file in row.get("not_replicated", ()))):
         lines.append(f"the service writes files that are not replicated, and are lost with their machine: {files}")
     return lines

@@ -22,7 +22,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from decimal import Context, Decimal
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -43,6 +43,7 @@ _ID = re.compile(
 )
 _TIME = re.compile(r"\d{4}-\d\d-\d\d([T ]\d\d:\d\d.*)?|\d\d:\d\d:\d\d.*", re.ASCII)
 _NUMBERED = re.compile(r"(?:(?<=/)|(?<=, row ))\d+(?=/|, column|, the order|, its answer)", re.ASCII)
+_ONE_SIDED = "which only one has"
 _IN_BYTES = "in the "
 _UNITS = (1, 10**3, 10**6, 10**9)
 """In which the time since the epoch is told, of a second."""
@@ -58,6 +59,8 @@ class Difference(msgspec.Struct, frozen=True):
     at: str
     """Closer, where that can be said: a row, a byte."""
     cause: str
+    only_in: Literal["", "one", "other"] = ""
+    """Which of the two states has this place, if not both."""
 
     @property
     def pattern(self) -> str:
@@ -102,8 +105,10 @@ def _of_directories(one: Path, other: Path) -> Iterator[Difference]:
     databases = {name for name in names if _is_database(one / name) and _is_database(other / name)}
     for name in sorted(names - {name + end for name in databases for end in _BESIDE_SQLITE}):
         kinds = [_kind(place / name, place) for place in (one, other)]
-        if kinds[0] != kinds[1]:
-            yield Difference(name, "which only one has" if "" in kinds else "which is another kind of file", CHANCE)
+        if bool(kinds[0]) != bool(kinds[1]):
+            yield Difference(name, _ONE_SIDED, CHANCE, "one" if kinds[0] else "other")
+        elif kinds[0] != kinds[1]:
+            yield Difference(name, "which is another kind of file", CHANCE)
         elif kinds[0]:
             yield from _of_metadata(name, one / name, other / name)
             if kinds[0] == "file" and (name in databases or not filecmp.cmp(one / name, other / name, shallow=False)):
@@ -234,7 +239,7 @@ def _of_values(where: str, one: Any, other: Any) -> Iterator[Difference]:
             if key in one and key in other:
                 yield from _of_values(place, one[key], other[key])
             else:
-                yield Difference(place, "which only one has", likely_cause(key, ""))
+                yield Difference(place, _ONE_SIDED, likely_cause(key, ""), "one" if key in one else "other")
     elif isinstance(one, list) and isinstance(other, list) and len(one) == len(other):
         yield from _of_lists(where, one, other)
     elif one != other or isinstance(one, bool) != isinstance(other, bool):

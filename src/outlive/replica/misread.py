@@ -1,4 +1,4 @@
-"""The memory of a sample read that a restored service answered wrongly.
+"""The memory of a sample read, or a command in a drill, that a restored service answered wrongly.
 
 Such a read shows a fault of the service, not of one snapshot. Earlier and later snapshots hold other samples, and
 would pass by luck. So all snapshots stay in doubt, at all replicas and across restarts, until the service has another

@@ -27,6 +27,7 @@ from outlive.storage.snapshots import Snapshot, SnapshotStore
 
 GIVEN_BACK = "given-back"
 """A directory beside the snapshot, with what the service gave out."""
+OF_THIS_VERSION = "some snapshot of this version, perhaps another one,"
 
 
 class ReadBack(NamedTuple):
@@ -59,7 +60,7 @@ class ReadBack(NamedTuple):
         if report.difference is not None:
             self.misread.learn(Misread(snapshot.manifest.version, report.difference))
         found = self.misread.found
-        return not_taken_back(found.read) if found and report.result == "passed" else report
+        return not_taken_back(found.read, OF_THIS_VERSION) if found and report.result == "passed" else report
 
 
 class _Expected:

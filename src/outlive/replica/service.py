@@ -117,6 +117,7 @@ class ChildService:
         self.pid: int | None = None
         self.restarts = 0
         self.restart_wanted = False
+        self.several_workers = False
         self.watches_late_workers = False
         """Some servers start their worker only for the first request, and it holds the state from then on."""
         self._started_at: float | None = None
@@ -150,7 +151,8 @@ class ChildService:
                 for pid in places if self._in_memory else servers:
                     self._lives.add(pid)
                 self._lives.settle(await asyncio.to_thread(sockets_at, self._port, servers) if self._in_memory else ())
-                if self._in_memory and has_several_workers(servers):
+                self.several_workers = self._in_memory and has_several_workers(servers)
+                if self.several_workers:
                     log.warning("the service has several workers", hint=ONE_WORKER)
                 self._servers, self._up_at = servers, time.clock_gettime(time.CLOCK_BOOTTIME)
                 return

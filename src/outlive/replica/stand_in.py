@@ -6,7 +6,8 @@ to hold:
     once the snapshot was put back, the service gives it out again
     once the log was executed, it gives out what a living copy gave there
 
-Both times it also has to answer the sample reads as that copy did.
+Both times it also has to answer the sample reads as that copy did, and in between the commands. Only answers show
+state that both snapshots leave out.
 
 Every difference counts, unless the operator has named its place. Nothing here can tell the time of an export from a
 time of creation that the restore has lost, or a set from a queue.
@@ -19,8 +20,9 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+import re
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Literal
 
@@ -31,22 +33,25 @@ from outlive.consensus.core import Change
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered, OrderingStatus
 from outlive.protocols.fields import HttpLimits
+from outlive.replica.answers import AnswerDigest, without_fields
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applier
 from outlive.replica.difference import Difference, first_difference
 from outlive.replica.drivers import StateDriver
+from outlive.replica.letters import request_line
 from outlive.replica.majority import Majority, MajorityOptions
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import Restorer
-from outlive.replica.samples import Samples
+from outlive.replica.samples import ANSWER, LEFT_OUT, Samples
 from outlive.replica.service import Service
 from outlive.replica.sessions import SessionTable
 from outlive.replica.starter import StateMode
 from outlive.replica.upstream import Upstream
 from outlive.storage.snapshots import Snapshot, SnapshotStore
-from outlive.types import Base, Batch, Index, Membership, ReplicaId, Slot
+from outlive.types import Base, Batch, Index, Membership, Outcome, ReplicaId, Slot
+from outlive.wire import decode_batch
 
 ALONE = ReplicaId(0)
-INCOMPLETE = "state that the snapshot leaves out, or copies that had parted before"
+INCOMPLETE = f"{LEFT_OUT}, or copies that had parted before"
 REPLAYS_MAX = 8
 
 
@@ -124,7 +129,7 @@ class StandIn:
     """Throwaway copies of a service, one after another, each in a new directory below `home`.
 
     Args: `service` is not started yet; it and `driver` have an address and places of their own. `depth` calls are sent
-    ahead of their answers. The places in `ignored` are not compared.
+    ahead of their answers. The places in `ignored` are not compared, nor in answers the directories that match `homes`.
     """
 
     def __init__(
@@ -138,6 +143,7 @@ class StandIn:
         samples: Samples,
         depth: int = 1,
         ignored: Sequence[str] = (),
+        homes: re.Pattern[bytes] | None = None,
     ) -> None:
         self._home = home
         self._service = service
@@ -150,8 +156,9 @@ class StandIn:
         self._samples = samples
         self.misread: Difference | None = None
         """A sample read that the last one gave another answer to than the living copy."""
-        self.failed: frozenset[Index] = frozenset()
-        """Commands that the last one failed."""
+        self.outcomes: dict[Index, Outcome] = {}
+        """What the last one answered."""
+        self._digest_of = AnswerDigest(places=homes)
         self._numbers = itertools.count(1)
 
     def room(self) -> Path:
@@ -163,6 +170,23 @@ class StandIn:
     def between(self, one: Snapshot, other: Snapshot) -> Difference | None:
         """Return the first place in which the service's states in two snapshots differ."""
         return first_difference(one, other, self.room(), self._ignored)
+
+    def misanswered(self, living: Mapping[Index, Outcome], log: Sequence[Delivered]) -> Difference | None:
+        """Return the first command that succeeded at the `living` copy, and that the last one answered otherwise."""
+        for entry in log:
+            for index, command in enumerate(decode_batch(entry.batch) if entry.batch.size else (), entry.first_index):
+                theirs, ours = living.get(index), self.outcomes.get(index)
+                if theirs is None or ours is None or self._meaning(theirs) == self._meaning(ours):
+                    continue
+                if max(theirs.status, ours.status) >= 500:
+                    return None  # it may have failed for a moment, and later answers may rest on that
+                found = Difference(request_line(command.head), ANSWER, LEFT_OUT)
+                if theirs.status < 400 and not any(map(found.is_within, self._ignored)):
+                    return found
+        return None
+
+    def _meaning(self, outcome: Outcome) -> bytes:
+        return without_fields(self._digest_of(outcome))
 
     def find_nothing(self) -> None:
         """Raise Misbehaviour if there is a state to be had before any stand-in was started.
@@ -209,7 +233,7 @@ class StandIn:
         running = asyncio.create_task(recovery.run())
         try:
             await self._arrival(end, applier, restorer, running)
-            self.failed = _failed(applier.sessions)
+            self.outcomes = applier.sessions.outcomes()
             state = await asyncio.to_thread(take_state, self._driver, store, start)
             self.misread = await asyncio.to_thread(self._samples.differing, until or start)
             return state
@@ -263,10 +287,11 @@ async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequ
     if lost := stand_in.between(start, await stand_in.carry_on(start)):
         return not_taken_back(lost)
     misread = stand_in.misread
-    there, left_out = await _replayed(stand_in, start, end, log)
+    living = SessionTable.load(end.sessions()).outcomes()
+    there, left_out = await _replayed(stand_in, start, end, log, _failed(living))
     parted = stand_in.between(there, end)
     if not parted:
-        misread = misread or stand_in.misread
+        misread = misread or stand_in.misread or stand_in.misanswered(living, log)
         return not_taken_back(misread) if misread else DrillReport("passed")
     for state in (end, there):  # it may be the export that differs, which is no reason to refuse writes
         if lost := stand_in.between(state, await stand_in.carry_on(state)):
@@ -276,36 +301,37 @@ async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequ
 
 
 async def _replayed(
-    stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered]
+    stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered], failed_there: frozenset[Index]
 ) -> tuple[Snapshot, frozenset[Index]]:
     """Return the state that the log leads to, and which commands had to be left out for it.
 
     A command may fail for a moment, at living copies or here. A living copy is rebuilt then, and so is the stand-in:
     otherwise one locked file would stop all writes. Raises Misbehaviour if there is no end of that.
     """
-    failed_there = _failed(SessionTable.load(end.sessions()))
     left_out = failed_here = frozenset[Index]()
     for _ in range(REPLAYS_MAX):
         state = await stand_in.carry_on(start, log, end, left_out)
-        made_good = failed_there - stand_in.failed - left_out
-        failed_before, failed_here = failed_here, stand_in.failed - failed_there
+        failed = _failed(stand_in.outcomes)
+        made_good = failed_there - failed - left_out
+        failed_before, failed_here = failed_here, failed - failed_there
         if not (made_good or failed_here - failed_before) or not stand_in.between(state, end):
             return state, left_out
         left_out |= made_good
     raise Misbehaviour(f"a second copy of the service fails other requests in each of {REPLAYS_MAX} replays")
 
 
-def _failed(sessions: SessionTable) -> frozenset[Index]:
+def _failed(outcomes: Mapping[Index, Outcome]) -> frozenset[Index]:
     """Return the commands that a copy failed, or left out. A 502 may stand for an answer that broke off."""
     return frozenset(
         index
-        for index, outcome in sessions.outcomes().items()
+        for index, outcome in outcomes.items()
         if outcome == FAILED_BEFORE
         or (outcome.status >= 500 and outcome.status != 502 and outcome != OUTCOME_FORGOTTEN)
     )
 
 
-def not_taken_back(lost: Difference) -> DrillReport:
+def not_taken_back(lost: Difference, snapshot: str = "a snapshot") -> DrillReport:
     """Return the report on a service that gives out another state than it was given."""
     flag = f"--snapshot-ignore {shlex.quote(lost.pattern)}"
-    return DrillReport("failed", f"a start from a snapshot changes {lost} (if that means nothing, add {flag})", lost)
+    what = {"one": f"loses {lost.where}", "other": f"adds {lost.where}"}.get(lost.only_in, f"changes {lost}")
+    return DrillReport("failed", f"a start from {snapshot} {what} (if that means nothing, add {flag})", lost)

@@ -2,12 +2,13 @@
 
 With `--ids`, each note gets a random id, which no answer shows. With `--limit N` a body of more than N bytes is
 refused, as web frameworks do by default. With `--forget`, notes that are restored have lost their text.
-`GET /last` tells the last note, which no snapshot holds.
+`GET /last` tells the last note, which no snapshot holds. Nor does one hold the likes that `POST /like` counts.
 """
 
 from __future__ import annotations
 
 import argparse
+import itertools
 import json
 import os
 import threading
@@ -21,6 +22,7 @@ OPTIONS.add_argument("--limit", type=int, default=1 << 30)
 
 notes: list[dict[str, str]] = []
 last: dict[str, str] = {}
+likes = itertools.count(1)
 lock = threading.Lock()
 
 
@@ -34,6 +36,9 @@ class Notes(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         note = {"text": self.body().decode()}
+        if self.path == "/like":
+            self.answer(200, {"likes": next(likes)})
+            return
         if options.ids:
             note["id"] = str(uuid.uuid4())
         with lock:
