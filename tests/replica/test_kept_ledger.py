@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 from outlive.errors import StorageBroken
 from outlive.replica import kept_ledger
 from outlive.replica.answers import DIGEST_BYTES, SAID_503, Ledger
-from outlive.replica.kept_ledger import KeptLedger
+from outlive.replica.kept_ledger import KeptLedger, cut_file
 from outlive.sim.power import Power
 
 KIND = b"k" * 16
@@ -185,3 +185,14 @@ def test_a_file_that_tells_too_little_still_tells_what_it_had(file: Path, monkey
 
 def refuse(*_: object) -> int:
     raise OSError(28, "No space left on device")
+
+
+@pytest.mark.parametrize(("last", "left"), [(9, (1, 2, 3)), (2, (1, 2)), (0, ())])
+def test_a_rescue_keeps_the_answers_up_to_an_index(file: Path, last: int, left: tuple[int, ...]) -> None:
+    first = opened(file, first_life=True)
+    first.put(1, digests(1, 2, 3))
+    first.settle(3)
+    first.outvoted.touch()
+    cut_file(file, KIND, last)
+    again = opened(file)
+    assert (held(again), again.agreed_at_start, again.forgotten_until) == ((1, digests(*left)), len(left), None)

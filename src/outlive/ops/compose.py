@@ -293,7 +293,7 @@ def saving(config: SidecarConfig) -> Saving | None:
     stage = drill.stage(config, "read-back")  # one of its own, for a copy may restart during a drill
     misread = KeptMisread(Path(config.data_dir) / "misread.json", config.version, config.snapshot.ignore)
     read_back = None if stage is None else ReadBack(state, samples(config), stage, config.version, misread)
-    return Saving(store, state, schedule, drill.stage(config, "drill"), read_back)
+    return Saving(store, state, schedule, drill.stage(config, "drill"), read_back, config.version)
 
 
 def samples(config: SidecarConfig) -> Samples:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 import sys
 import time
 from datetime import UTC, datetime
@@ -14,13 +13,14 @@ import msgspec
 import typer
 
 from outlive.config import load_sidecar
-from outlive.errors import Misuse, NetworkRefused
+from outlive.errors import Misuse, NetworkRefused, StorageBroken
 from outlive.ops import view
 from outlive.ops.changes import names
 from outlive.ops.compose import founders
 from outlive.ops.memberships import PAUSE_SECONDS, Cluster, Supervised, Unsupervised
 from outlive.ops.options import Admin, Color, DataDir, Format, Replica, Tls, known_name, run_directory, sidecar_listener
-from outlive.replica.majority import DIRECTORY_NAME
+from outlive.ops.version import Stopped
+from outlive.replica.majority import DIRECTORY_NAME, forget_answers_after
 from outlive.storage import Identity
 from outlive.storage.rescue import Rescued
 from outlive.storage.rescue import rescue as rescue_directory
@@ -126,9 +126,11 @@ def _rescue(config_file: Path) -> Rescued:
     identity = Identity(config.cluster, ReplicaId(config.replica), config.epoch, config.consensus)
     directory = Path(config.data_dir)
     done = rescue_directory(directory, identity, founders(config), datetime.now(UTC))
-    answers = directory / DIRECTORY_NAME
-    if answers.exists():
-        shutil.rmtree(answers)  # they may be about commands that are lost, and whose places others take
+    chosen = Stopped(directory, identity._replace(epoch=done.epoch)).last_chosen()
+    try:
+        forget_answers_after(chosen, directory / DIRECTORY_NAME, config.ignored_fields)
+    except OSError as error:
+        raise StorageBroken(f"{error.strerror} - {error.filename}", "mend that, and rescue it again") from error
     return done
 
 

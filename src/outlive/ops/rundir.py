@@ -66,6 +66,8 @@ class ClusterInfo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Which directory the replicas have the files of, as seen from the project, if they are replicated."""
     snapshots_doubted: bool = False
     """A restore, or a drill, failed in the last run."""
+    may_have_migrated: bool = False
+    """The version that ran last gave out another state than it was restored with, or that could not be checked."""
     left_at: int | None = None
     """In a `before-N`: the index of the last request when another version took over."""
 
@@ -195,13 +197,33 @@ class RunDirectory:
             return cluster
         alike = [one for one in cluster.versions if one != version]
         if alike == cluster.versions and alike and not keep_log:
+            self._refuse_if_unmigrated(cluster, version)
             self._close_log(cluster, alike[0].change_to(version), ignored)
             alike = []
         for home in self.path.glob("r[0-9]*"):
             drop_place(home, self.project)
-        cluster = msgspec.structs.replace(cluster, versions=[version, *alike[: ALIKE_MAX - 1]])
+        cluster = msgspec.structs.replace(cluster, versions=[version, *alike[: ALIKE_MAX - 1]], may_have_migrated=False)
         self.remember(cluster)
         return cluster
+
+    def _refuse_if_unmigrated(self, cluster: ClusterInfo, version: Version) -> None:
+        """Raise IdentityRefused if this version would get a state that it may not know.
+
+        A version that takes no write takes no snapshot, so what it has migrated is in none.
+        """
+        if self._skipped_migration(cluster) not in (None, version.digest):
+            raise IdentityRefused(
+                "the last version may have migrated the state, but took no write and so no snapshot: this one would get"
+                f" the state from before that - {self.path}",
+                "run the last version, write once, and stop it; if this one takes the older state, add --keep-log",
+            )
+
+    def _skipped_migration(self, cluster: ClusterInfo) -> str | None:
+        """Return the version that took the newest snapshot, if the last one has run since and may have migrated it."""
+        snapshots = (replica.snapshot() for replica in self._stopped(cluster) if cluster.may_have_migrated)
+        newest = max(filter(None, snapshots), key=lambda snapshot: snapshot.slot, default=None)
+        taken_by = newest.manifest.version if newest else ""
+        return None if taken_by in ("", cluster.versions[0].digest) else taken_by
 
     def _close_log(self, cluster: ClusterInfo, change: str, ignored: Sequence[str]) -> None:
         """Leave only snapshots of what another version was asked; all as it was is kept beside them."""
@@ -224,7 +246,8 @@ class RunDirectory:
         if all(replica.snapshot() for replica in replicas):
             self.kept = self._copy_logs(cluster, replicas)
             source, parted = most_alike(replicas, ignored)
-            for home in (replica.directory.parent for replica in parted):
+            undoes_migration = self._skipped_migration(cluster) is not None
+            for home in (replica.directory.parent for replica in (replicas if undoes_migration else parted)):
                 # A `contract` service would be believed, and never be given the snapshot.
                 for own in filter(Path.exists, (home / "app", home / "place")):
                     own.rename(self.kept / home.name / own.name)

@@ -282,7 +282,8 @@ class Supervisor:
         founded = before.founded or self._heard.keys() >= self.children.keys()
         all_ready = all(row["state"] == "ready" for row in rows)  # only then has each had its restore
         doubted = any(row.get("log_kept") for row in rows) or (before.snapshots_doubted and not all_ready)
-        now = msgspec.structs.replace(before, founded=founded, snapshots_doubted=doubted)
+        migrated = before.may_have_migrated or any(map(_may_have_migrated, rows))
+        now = msgspec.structs.replace(before, founded=founded, snapshots_doubted=doubted, may_have_migrated=migrated)
         if now != before:
             try:
                 self._directory.remember(now)
@@ -302,6 +303,12 @@ class Supervisor:
         except OutliveError:
             silent = "draining" if self._stop.is_set() else "silent"
             self._told[name] = {"state": silent if self._heard.get(name) == child.pid else "starting"}
+
+
+def _may_have_migrated(row: dict[str, Any]) -> bool:
+    """Say whether a copy serves with another state than its snapshot's. Without drills nobody reads that back."""
+    drill = (row.get("snapshots") or {}).get("drill", {})
+    return row["state"] == "ready" and bool(row.get("may_lack") or drill.get("result") == "off")
 
 
 def sidecar_configs(

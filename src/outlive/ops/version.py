@@ -66,12 +66,21 @@ class Stopped(NamedTuple):
 
     def last_request(self) -> Index:
         """Return the index of the last request in the log. A vote counts: it may have been chosen, and answered."""
+        return sum(self._requests())
+
+    def last_chosen(self) -> Index:
+        """Return the index of the last request that is known to be chosen, by the log or by a snapshot."""
+        snapshot = self.snapshot()
+        return max(self._requests()[0], snapshot.index if snapshot else 0)
+
+    def _requests(self) -> tuple[Index, int]:
+        """Return where the chosen part of the log ends, and how many more requests were voted for."""
         if not (self.directory / MARKER_NAME).exists():
-            return 0
+            return 0, 0
         with self._store() as store:
             recovered = store.recover()
             chosen = sum(store.counts(recovered.base.slot + 1, recovered.chosen))
-            return recovered.base.index + chosen + sum(vote.batch.size for vote in recovered.votes.values())
+            return recovered.base.index + chosen, sum(vote.batch.size for vote in recovered.votes.values())
 
     def snapshot(self) -> Snapshot | None:
         """Return the newest snapshot that can be read."""

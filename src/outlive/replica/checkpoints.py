@@ -83,7 +83,7 @@ class Checkpoints:
         """Asked where the state is in memory, of which such a worker has none. Blocks."""
         self.samples: Samples | None = None
         self.version = ""
-        """Of the service. With the samples, it is what a read-back needs to know of a snapshot."""
+        """Of the service: another one may have to migrate the state."""
         self._applier = applier
         self._agreement = applier.majority.agreement
         self._store = store

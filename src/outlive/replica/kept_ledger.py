@@ -37,6 +37,7 @@ _CHANGE = struct.Struct(">QQI")
 _SETTLED = bytes(36)
 """In place of the boot id: all has reached the disk."""
 _NOT_KNOWN = (1 << 64) - 1
+_OUTDATED, _OUTVOTED = ".outdated", ".outvoted"
 
 
 class KeptLedger(Ledger):
@@ -52,9 +53,9 @@ class KeptLedger(Ledger):
         self.forgotten_until: Index | None = 0 if first_life else None
         """This copy may have answered commands up to here and not know it; None while it is not known how far."""
         self._path = path
-        self._outdated = path.with_suffix(".outdated")
+        self._outdated = path.with_suffix(_OUTDATED)
         """The file has this name while it can't be written: what it tells holds, but there was more."""
-        self.outvoted = path.with_suffix(".outvoted")
+        self.outvoted = path.with_suffix(_OUTVOTED)
         """The marker that says that these are answers to another log than most replicas have."""
         self.kind = kind
         self._boot = boot_id().encode()
@@ -141,9 +142,13 @@ class KeptLedger(Ledger):
         """Have all reach the disk; it is the last that is written."""
         self.keep(agreed)
         try:
-            replace_file(self._path, self._head(_SETTLED) + self._change(agreed, self.first), 0o600)
+            self.write_whole(agreed)
         except OSError as error:
             log.warning("answers may be forgotten in a power cut", file=str(self._path), why=error.strerror)
+
+    def write_whole(self, agreed: Index) -> None:
+        """Write the file anew, as one that a power cut can't shorten. Raises OSError."""
+        replace_file(self._path, self._head(_SETTLED) + self._change(agreed, self.first), 0o600)
 
     # --- the file ----------------------------------------------------------------------------------------------------
 
@@ -190,6 +195,20 @@ class KeptLedger(Ledger):
             super().put(self.first, without_fields(self.run(self.first, self.agreed_at_start)))
             super().cut(self.agreed_at_start)  # those that are not agreed would count as other answers
             self.forgotten_until = None
+
+
+def cut_file(path: Path, kind: bytes, last: Index) -> None:
+    """Drop the answers after `last` from the file of a stopped replica; all, if it is damaged. Raises OSError."""
+    path.with_suffix(_OUTVOTED).unlink(missing_ok=True)
+    with contextlib.suppress(StorageBroken):
+        ledger = KeptLedger(path, kind, first_life=False)
+        if ledger.first <= min(last, ledger.last):
+            ledger.cut(last)
+            ledger.forgotten_until = None
+            ledger.write_whole(min(ledger.agreed_at_start, last))
+            return
+    for file in (path, path.with_suffix(_OUTDATED)):
+        file.unlink(missing_ok=True)
 
 
 def _append(path: Path, data: bytes) -> None:

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import re
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -35,7 +35,7 @@ from outlive.replica.answers import (
     surely_failed,
 )
 from outlive.replica.histories import Histories
-from outlive.replica.kept_ledger import KeptLedger
+from outlive.replica.kept_ledger import KeptLedger, cut_file
 from outlive.replica.letters import Letter, letter, request_line
 from outlive.replica.notes import FOR_EVER, LogAhead, Unrepeatable
 from outlive.replica.peers import PeerChannel
@@ -48,6 +48,7 @@ log = structlog.get_logger(room="replica")
 
 DIRECTORY_NAME = "answers"
 """What a replica answered, and has to stand by, is there beside its log."""
+_LEDGER, _REPORTS = "ledger", "reports"
 
 
 class MajorityOptions(NamedTuple):
@@ -131,9 +132,9 @@ class Majority:
         self.digest_of = AnswerDigest(options.noise, options.places)
         self.ahead = LogAhead(ordering)
         directory.mkdir(exist_ok=True)
-        ledger = KeptLedger(directory / "ledger", self.digest_of.kind, first_life=options.first_life)
+        ledger = KeptLedger(directory / _LEDGER, self.digest_of.kind, first_life=options.first_life)
         self.agreement = Agreement(me, channel, self.ahead, now_ms, ledger, wait=options.wait)
-        self.rulings = Rulings(me, ordering, self.ahead, self.agreement, directory / "reports", new_id)
+        self.rulings = Rulings(me, ordering, self.ahead, self.agreement, directory / _REPORTS, new_id)
         self.histories = Histories(me, lambda: self.ahead.electorate, self._settled, _parted)
         self._open: deque[Answered] = deque()
         """This copy's answers that are not agreed yet."""
@@ -328,6 +329,15 @@ class Majority:
             # What this copy says from now on rests on it. What it said before is known, and compared by itself.
             self.agreement.disregard(self.agreement.executed)
             self.on_rebuild(Trouble(index, why))
+
+
+def forget_answers_after(last: Index, directory: Path, noise: Iterable[str]) -> None:
+    """Prepare the answers of a stopped replica for a rescue: later commands may be lost, and others take their places.
+
+    Earlier answers stay. Without them a replay would execute what had failed, and give its ids to other requests.
+    """
+    (directory / _REPORTS).unlink(missing_ok=True)  # they were promises to replicas that are gone
+    cut_file(directory / _LEDGER, AnswerDigest(noise).kind, last)
 
 
 def _parted(index: Index) -> StorageBroken:

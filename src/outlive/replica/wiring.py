@@ -89,6 +89,8 @@ class Saving(NamedTuple):
     schedule: Schedule
     drills: Stage | None = None
     read_back: ReadBack | None = None
+    version: str = ""
+    """Of the service."""
 
 
 class Copy:
@@ -156,7 +158,7 @@ class Copy:
     ) -> Trimmer:
         """Build the parts that take, fetch, try and restore snapshots; return what trims the log behind them."""
         ordering, majority, applier = self._ordering, self.majority, self.applier
-        store, driver, schedule, drills, read_back = saving
+        store, driver, schedule, drills, read_back, version = saving
         majority.rulings.on_snapshots_invalid = functools.partial(self._drop_snapshots, store)
         majority.on_snapshots_doubted = functools.partial(self._drop_unproven, store)
         channel = MeshChannel(mesh, Channel.STATE)
@@ -164,6 +166,7 @@ class Copy:
         mesh.subscribe(Channel.STATE, transfer.on_message)
         self.checkpoints = Checkpoints(applier, store, driver, options.cluster, schedule)
         self.checkpoints.is_dying = self.service.is_dying
+        self.checkpoints.version = version
         check = read_back.check if read_back else None
         self._restorer = Restorer(store, driver, ordering, transfer.obtain, check)
         self._restorer.log_is_coming = transfer.log_is_coming
@@ -171,7 +174,6 @@ class Copy:
             reads.on_read = read_back.samples.note
             transfer.samples = self.checkpoints.samples = read_back.samples
             transfer.misread = read_back.misread
-            self.checkpoints.version = read_back.version
         if drills is not None:
             self.drill = Drill(store, transfer, ordering, options.me, lambda: self.recovery.ready, drills)
             if read_back is not None:

@@ -1,0 +1,73 @@
+"""What an operator does to a stopped run, a deploy or a rescue, changes nothing that was answered."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from tests.e2e.harness import Client, Cluster, Clusters, eventually
+
+pytestmark = pytest.mark.slow
+
+ITEMS = (sys.executable, str(Path(__file__).parent / "apps" / "items.py"))
+DIRECTORY = ("--state", "directory")
+
+
+def post(cluster: Cluster, item: str) -> int:
+    with Client(cluster.urls()[0], 30) as client:
+        return client.ask("POST", "/", item.encode()).status
+
+
+def items(cluster: Cluster) -> list[str]:
+    with Client(cluster.urls()[0], 30) as client:
+        return [*json.loads(client.ask("GET", "/").body)]
+
+
+def test_a_rescue_does_not_execute_what_had_failed(clusters: Clusters, tmp_path: Path) -> None:
+    locked = tmp_path / "locked"
+    command = ("env", f"LOCKED={locked}", *ITEMS, "items")
+    cluster = clusters.start(command)
+    locked.touch()
+    assert post(cluster, "alice") == 500
+    cluster.settled()
+    locked.unlink()
+    assert [post(cluster, item) for item in ("bob", "carol")] == [201, 201]
+    cluster.settled()
+    assert cluster.stop() == 0
+    for name in ("r2", "r3"):
+        shutil.rmtree(cluster.data_dir / name)
+    rescue = ("members", "rescue", "r1", "--majority-is-lost", "--data-dir", str(cluster.data_dir))
+    subprocess.run([sys.executable, "-m", "outlive", *rescue], check=True)
+    assert items(clusters.start(command)) == ["bob", "carol"]
+
+
+def test_a_migration_that_is_in_no_snapshot_is_not_skipped(clusters: Clusters) -> None:
+    first, migrating, last = (*ITEMS, "old"), (*ITEMS, "new", "old"), (*ITEMS, "new")
+    cluster = clusters.start(first, *DIRECTORY)
+    assert post(cluster, "one") == 201
+    cluster.settled()
+    assert cluster.stop() == 0
+    assert_runs(clusters, migrating, ["one"])
+
+    refused = Cluster(last, cluster.directory, *DIRECTORY)
+    clusters.started.append(refused)
+    assert refused.process.wait(30) == 3
+    eventually(lambda: "took no write and so no snapshot" in refused.log(), 5, "it says why")
+    assert_runs(clusters, first, ["one"])
+
+    cluster = clusters.start(migrating, *DIRECTORY)
+    assert post(cluster, "two") == 201
+    cluster.settled()
+    assert cluster.stop() == 0
+    assert_runs(clusters, last, ["one", "two"])
+    assert_runs(clusters, (*last, "never there"), ["one", "two"])
+
+
+def assert_runs(clusters: Clusters, command: tuple[str, ...], expected: list[str]) -> None:
+    cluster = clusters.start(command, *DIRECTORY)
+    assert items(cluster) == expected
+    assert cluster.stop() == 0
