@@ -22,6 +22,7 @@ from tests.storage.made import made
 
 from outlive.config import AppConfig, SidecarConfig, SnapshotConfig, load_sidecar
 from outlive.ops import drill
+from outlive.ops.stand_in import homes
 from outlive.replica.difference import Difference
 from outlive.replica.drill import WORK
 from outlive.replica.drivers import DirectoryDriver
@@ -193,3 +194,10 @@ async def test_a_drill_that_is_killed_has_found_nothing(tmp_path: Path) -> None:
     stand_in.kill()
     with pytest.raises(ChildProcessError, match="SIGKILL"):
         await task
+
+
+@pytest.mark.parametrize(("replica", "living"), [("/runs/a/r2", "/runs/a/r1"), ("/var/lib/bank", "/var/lib/bank")])
+def test_a_stand_in_may_name_its_own_directory_and_port_in_an_answer(replica: str, living: str) -> None:
+    pattern = homes(Path(replica, "data/drill/work"))
+    answers = f"{replica}/data/drill/place/7 localhost:4001/7", f"{living}/place/7 localhost:3001/7"
+    assert [pattern.sub(b"", answer.encode()) for answer in answers] == [b"/place/7 /7"] * 2

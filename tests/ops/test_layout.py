@@ -8,6 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from outlive.config import RunConfig
+from outlive.ops import layout
+
 
 @pytest.mark.parametrize("known_as", ["../volume", "data"])
 def test_files_beside_the_project_have_to_be_named_in_the_command(home: Path, known_as: str) -> None:
@@ -18,3 +21,13 @@ def test_files_beside_the_project_have_to_be_named_in_the_command(home: Path, kn
     done = subprocess.run([sys.executable, "-m", "outlive", *words], capture_output=True, text=True, timeout=60)
     assert done.returncode == 2
     assert "write {files} where the command names the directory" in done.stderr
+
+
+@pytest.mark.parametrize("rest", ["", "/data"])
+def test_files_may_be_named_by_a_link_to_the_project(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rest: str
+) -> None:
+    (tmp_path / "release" / "data").mkdir(parents=True)
+    (tmp_path / "current").symlink_to("release")
+    monkeypatch.chdir(tmp_path / "current")
+    assert layout.files_directory(RunConfig(files=f"{tmp_path}/current{rest}")) == Path(f"{tmp_path}/release{rest}")

@@ -59,9 +59,8 @@ def test_what_is_mounted_in_a_project_is_read_only_too(tmp_path: Path) -> None:
     assert (done.stdout, done.stderr.count("Read-only file system")) == ("mine", 2)
 
 
-def test_the_replicated_files_are_at_their_path_though_the_project_is_gone(tmp_path: Path) -> None:
+def test_the_replicated_files_are_at_their_path_though_the_users_directories_are_gone(tmp_path: Path) -> None:
     own, work = tmp_path / "own", tmp_path / "work"
-    own.mkdir()
     work.mkdir()
     config = SidecarConfig(
         cluster="c",

@@ -188,9 +188,9 @@ def refuse(*_: object) -> int:
 
 
 @pytest.mark.parametrize(("last", "left"), [(9, (1, 2, 3)), (2, (1, 2)), (0, ())])
-def test_a_rescue_keeps_the_answers_up_to_an_index(file: Path, last: int, left: tuple[int, ...]) -> None:
+def test_a_rescue_keeps_the_agreed_answers_up_to_an_index(file: Path, last: int, left: tuple[int, ...]) -> None:
     first = opened(file, first_life=True)
-    first.put(1, digests(1, 2, 3))
+    first.put(1, digests(1, 2, 3, 4))
     first.settle(3)
     first.outvoted.touch()
     cut_file(file, KIND, last)

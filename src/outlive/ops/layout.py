@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from outlive.config import AppConfig, FilesConfig, RunConfig, SidecarConfig, child_environment
+from outlive.durable import below
 from outlive.errors import Misuse
 from outlive.ops.ports import HOST
 from outlive.ops.project import WORK, Project, own_words
@@ -112,9 +113,11 @@ def files_directory(run: RunConfig) -> Path | None:
     directory = Path(os.path.abspath(Path(run.files).expanduser()))
     if not directory.is_dir():
         raise Misuse(f"no such directory: {run.files} - --files", "make it, or name the one that the service writes to")
+    if (rest := below(str(directory), str(Path.cwd()))) is not None:  # $PWD may name the project by a link
+        directory = Path(f"{Path.cwd()}{rest}")
     if os.fsencode(directory).decode(errors="replace") != str(directory):
         raise Misuse(f"its name is not UTF-8: {directory} - --files", "give it another name, or start elsewhere")
-    if directory in Path.cwd().parents:
+    if directory.resolve() in Path.cwd().parents:
         raise Misuse(f"{run.files} holds the project - --files", "name the directory that the service writes to")
     return directory
 

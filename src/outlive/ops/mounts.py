@@ -62,8 +62,10 @@ def enter_mounts(config: SidecarConfig) -> None:
     if files is not None and files.shown:
         enter_copy(Path(files.work), Path(files.shown))
     elif config.app.protected is not None:
+        if files is not None:  # the user may have deleted it, and the service would make one that nobody replicates
+            os.makedirs(os.path.realpath(files.own), exist_ok=True)
         protect(Path(config.app.protected))
-        if files is not None and os.path.isdir(files.own):  # it was only needed for the first image
+        if files is not None:
             _bind(Path(files.work), Path(files.own))
 
 

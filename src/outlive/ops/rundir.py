@@ -197,14 +197,34 @@ class RunDirectory:
             return cluster
         alike = [one for one in cluster.versions if one != version]
         if alike == cluster.versions and alike and not keep_log:
+            self._refuse_if_at_stake(cluster, alike[0].change_to(version))
             self._refuse_if_unmigrated(cluster, version)
-            self._close_log(cluster, alike[0].change_to(version), ignored)
+            self._close_log(cluster, ignored)
             alike = []
         for home in self.path.glob("r[0-9]*"):
             drop_place(home, self.project)
         cluster = msgspec.structs.replace(cluster, versions=[version, *alike[: ALIKE_MAX - 1]], may_have_migrated=False)
         self.remember(cluster)
         return cluster
+
+    def _refuse_if_at_stake(self, cluster: ClusterInfo, change: str) -> None:
+        """Raise IdentityRefused unless good snapshots stand for all of the log."""
+        if cluster.snapshots_doubted:
+            raise IdentityRefused(
+                f"{change}, and in the last run the service did not take its snapshots back - {self.path}",
+                "if this change mends that, and answers requests as the last version did, add --keep-log; to undo a"
+                " deploy, give the newest before-N in there as --data-dir; `outlive logs` says what failed",
+            )
+        replicas = self._stopped(cluster)
+        if requests := requests_at_stake(replicas):
+            bare = [replica.directory.parent.name for replica in replicas if not replica.snapshot()]
+            change += f", {' and '.join(bare)} has no sound snapshot" if 0 < len(bare) < len(replicas) else ""
+            raise IdentityRefused(
+                f"{change}, and what was asked since (requests: {requests}) would be executed again by other rules:"
+                f" answered writes could vanish - {self.path}",
+                "if it answers them alike, add --keep-log; else have the old version take a last snapshot"
+                " (docs/snapshots.md), and see in its log that it did; --fresh drops them",
+            )
 
     def _refuse_if_unmigrated(self, cluster: ClusterInfo, version: Version) -> None:
         """Raise IdentityRefused if this version would get a state that it may not know.
@@ -225,24 +245,9 @@ class RunDirectory:
         taken_by = newest.manifest.version if newest else ""
         return None if taken_by in ("", cluster.versions[0].digest) else taken_by
 
-    def _close_log(self, cluster: ClusterInfo, change: str, ignored: Sequence[str]) -> None:
+    def _close_log(self, cluster: ClusterInfo, ignored: Sequence[str]) -> None:
         """Leave only snapshots of what another version was asked; all as it was is kept beside them."""
-        if cluster.snapshots_doubted:
-            raise IdentityRefused(
-                f"{change}, and in the last run the service did not take its snapshots back - {self.path}",
-                "if this change mends that, and answers requests as the last version did, add --keep-log; to undo a"
-                " deploy, give the newest before-N in there as --data-dir; `outlive logs` says what failed",
-            )
         replicas = self._stopped(cluster)
-        if requests := requests_at_stake(replicas):
-            bare = [replica.directory.parent.name for replica in replicas if not replica.snapshot()]
-            change += f", {' and '.join(bare)} has no sound snapshot" if 0 < len(bare) < len(replicas) else ""
-            raise IdentityRefused(
-                f"{change}, and what was asked since (requests: {requests}) would be executed again by other rules:"
-                f" answered writes could vanish - {self.path}",
-                "if it answers them alike, add --keep-log; else have the old version take a last snapshot"
-                " (docs/snapshots.md), and see in its log that it did; --fresh drops them",
-            )
         if all(replica.snapshot() for replica in replicas):
             self.kept = self._copy_logs(cluster, replicas)
             source, parted = most_alike(replicas, ignored)

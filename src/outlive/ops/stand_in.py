@@ -50,7 +50,7 @@ async def _carried_out(config: SidecarConfig, work: Path) -> DrillReport:
     service = compose.service(config, presumed_fresh=False)
     address, depth, ignored = config.app.address, config.app.pipeline, config.snapshot.ignore
     http, samples = compose.http_limits(config), compose.samples(config)
-    stand_in = StandIn(work, service, driver, address, http, config.state, samples, depth, ignored, _homes(work))
+    stand_in = StandIn(work, service, driver, address, http, config.state, samples, depth, ignored, homes(work))
     given = SnapshotStore(work, config.cluster).held
     if back := SnapshotStore(work / GIVEN_BACK, config.cluster).held:
         lost = stand_in.between(given[0], back[0])
@@ -59,11 +59,11 @@ async def _carried_out(config: SidecarConfig, work: Path) -> DrillReport:
     return await carry_out(stand_in, start, end, copied_log(work))
 
 
-def _homes(work: Path) -> re.Pattern[bytes]:
-    """Return what matches the directory of this stand-in, and that of a living copy here or in the same run."""
+def homes(work: Path) -> re.Pattern[bytes]:
+    """Return what matches directory and address of this stand-in, and of a living copy here or in the same run."""
     own, replica = work.parent, work.parents[2]
     own_path, replica_path, run = (re.escape(os.fsencode(path)) for path in (own, replica, replica.parent))
-    return re.compile(rb"%b|%b/r\d+|%b" % (own_path, run, replica_path))
+    return re.compile(rb"%b|%b/r\d+|%b|(?:localhost|127\.0\.0\.1):\d+" % (own_path, run, replica_path))
 
 
 if __name__ == "__main__":

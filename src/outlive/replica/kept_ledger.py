@@ -198,14 +198,15 @@ class KeptLedger(Ledger):
 
 
 def cut_file(path: Path, kind: bytes, last: Index) -> None:
-    """Drop the answers after `last` from the file of a stopped replica; all, if it is damaged. Raises OSError."""
+    """Leave only agreed answers up to `last` in a stopped replica's file; none, if it is damaged. Raises OSError."""
     path.with_suffix(_OUTVOTED).unlink(missing_ok=True)
     with contextlib.suppress(StorageBroken):
         ledger = KeptLedger(path, kind, first_life=False)
-        if ledger.first <= min(last, ledger.last):
+        last = min(last, ledger.agreed_at_start)  # a later one may be a failure of this copy alone
+        if ledger.first <= last:
             ledger.cut(last)
             ledger.forgotten_until = None
-            ledger.write_whole(min(ledger.agreed_at_start, last))
+            ledger.write_whole(last)
             return
     for file in (path, path.with_suffix(_OUTDATED)):
         file.unlink(missing_ok=True)

@@ -129,7 +129,7 @@ class StandIn:
     """Throwaway copies of a service, one after another, each in a new directory below `home`.
 
     Args: `service` is not started yet; it and `driver` have an address and places of their own. `depth` calls are sent
-    ahead of their answers. The places in `ignored` are not compared, nor in answers the directories that match `homes`.
+    ahead of their answers. The places in `ignored` are not compared, nor in answers what matches `homes`.
     """
 
     def __init__(
