@@ -209,6 +209,13 @@ def test_port_spans_must_not_meet() -> None:
     assert load_run({"port": 0, "admin_port": 0, "app_port": 0}).run.port == 0
 
 
+def test_asking_whether_a_service_is_ready_must_change_nothing() -> None:
+    Path("outlive.toml").write_text('[[routes]]\npath = "/visit"\nmode = "ordered"\n')
+    with pytest.raises(ConfigRefused, match="ready names an ordered route - flag --ready"):
+        load_run({"ready": "/visit"})
+    assert load_run({"ready": "/health"}).run.ready == "/health"
+
+
 def test_a_contract_service_takes_one_call_at_a_time() -> None:
     with pytest.raises(ConfigRefused, match="pipeline is above 1 in state contract - flag --pipeline"):
         load_run({"pipeline": 2, "state": "contract"})

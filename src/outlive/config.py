@@ -27,6 +27,7 @@ from msgspec import Meta, Struct, field
 from outlive import limits
 from outlive.addresses import is_loopback, join_address
 from outlive.errors import Misuse
+from outlive.intercept import policy
 from outlive.replica.answers import NOISE
 from outlive.strict_toml import Check, Sourced, defaults, nested, suggest
 from outlive.transport.tls import TlsFiles
@@ -342,6 +343,7 @@ def load_run(flags: Mapping[str, object], file: Path | None = None) -> Settings:
     refuse(check.problems + _overlapping_ports(found) + _unsafe_pipeline(found) + _unordered(found))
     run = msgspec.convert(nested(found), RunConfig)
     refuse(_snapshot_contradictions(run.state, run.snapshot, found["snapshot.driver"].origin))
+    refuse([] if run.files else _ordered_ready(run.ready, run.routes, found["ready"].origin))
     return Settings(run, found, (*warnings, *voters_warning(run.replicas)))
 
 
@@ -359,6 +361,12 @@ def refuse(problems: list[str]) -> None:
     """Raise ConfigRefused if there are any problems."""
     if problems:
         raise ConfigRefused(problems)
+
+
+def route_policy(routes: Iterable[RouteConfig]) -> policy.RoutePolicy:
+    """Return what decides how each request is served."""
+    each = (policy.Route(one.path, policy.Mode(one.mode), tuple(one.methods), one.key_required) for one in routes)
+    return policy.RoutePolicy([*each])
 
 
 def voters_warning(count: int) -> tuple[str, ...]:
@@ -519,6 +527,13 @@ def _snapshot_contradictions(state: str, snapshot: SnapshotConfig, where: str) -
     return problems
 
 
+def _ordered_ready(ready: str, routes: Iterable[RouteConfig], where: str) -> list[str]:
+    """Each copy is asked whether it is ready at times of its own, so that must change nothing."""
+    if not ready or route_policy(routes).match(b"GET", ready.encode()).mode is not policy.Mode.ORDERED:
+        return []
+    return [f"ready names an ordered route - {where} - name a path that changes nothing, with a route of mode read"]
+
+
 def _contradictions(config: SidecarConfig, where: str) -> list[str]:
     problems = [
         f"peers holds {key!r} - {where} - name each replica by its number, from 1"
@@ -528,6 +543,7 @@ def _contradictions(config: SidecarConfig, where: str) -> list[str]:
     if str(config.replica) not in config.peers:
         problems.append(f"replica {config.replica} is not among the peers - {where} - add its own address to peers")
     problems += _snapshot_contradictions(config.state, config.snapshot, where)
+    problems += [] if config.files else _ordered_ready(config.app.ready, config.routes, where)
     problems += [
         f"founder {founder} is not among the peers - {where} - add its address to peers"
         for founder in config.founders or ()

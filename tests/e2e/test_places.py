@@ -101,9 +101,9 @@ def test_another_version_does_not_execute_what_the_old_one_answered(clusters: Cl
     (line,) = [line for line in refused.log().splitlines() if line.startswith("error:")]
     assert line == (
         "error: app.py changed since the log here was last used, and what was asked since (requests: 1) would be"
-        f" executed again by other rules: answered writes could vanish - {cluster.data_dir} - if it answers them"
-        " alike, add --keep-log; else have the old version take a last snapshot (docs/snapshots.md), and see in its log"
-        " that it did; --fresh drops them"
+        f" executed again by other rules: answered writes could vanish - {cluster.data_dir} - if it answers and"
+        " stores them alike, add --keep-log; else have the old version take a last snapshot (docs/snapshots.md), and"
+        " see in its log that it did; --fresh drops them"
     )
     anew = clusters.start(command, "--fresh", project=project)
     assert kept(anew) == [[]] * 3

@@ -207,6 +207,29 @@ async def test_a_post_that_is_routed_as_a_read_hides_no_write(door: Door) -> Non
     assert (await ask(door, b"POST /stale", b"X-HTTP-Method-Override: GET")).status == 200
 
 
+@pytest.mark.parametrize(
+    ("line", "field", "status"),
+    [
+        (b"OPTIONS /go/a", b"X-HTTP-Method-Override: get", 400),
+        (b"GET /x/go/a", b"SCRIPT_NAME: /x", 400),
+        (b"GET /xgo/a", b"SCRIPT_NAME: /x", 400),
+        (b"GET /%78/go/a", b"X-Script-Name: /x", 400),
+        (b"POST /search/notes", b"SCRIPT_NAME: /search", 400),
+        (b"PUT /x/state", b"SCRIPT_NAME: /x", 403),
+        (b"GET /x/page", b"SCRIPT_NAME: /x", 200),
+        (b"POST /x/notes", b"SCRIPT_NAME: /x", 200),
+    ],
+)
+async def test_no_field_leads_past_a_route(line: bytes, field: bytes, status: int) -> None:
+    routes = [Route("/go/*", Mode.ORDERED, methods=("GET",)), Route("/search/*", Mode.READ)]
+    door = await open_door(RoutePolicy(routes), private=("/state",))
+    try:
+        assert (await ask(door, line, field)).status == status
+        assert len(door.replica.calls) == (status == 200)
+    finally:
+        door.server.close()
+
+
 async def test_head_is_not_ordered_unless_the_route_names_it(door: Door) -> None:
     assert (await door.exchange(request(b"HEAD /get", b"Connection: close"))).startswith(b"HTTP/1.1 405 ")
     assert (await door.exchange(request(b"HEAD /head;x", b"Connection: close"))).startswith(b"HTTP/1.1 405 ")

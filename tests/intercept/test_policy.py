@@ -100,3 +100,9 @@ def test_only_stars_are_special_in_a_glob() -> None:
 def test_a_glob_that_can_match_nothing_is_refused() -> None:
     with pytest.raises(Misuse, match="matches nothing"):
         RoutePolicy([Route("health", Mode.PASS)])
+
+
+def test_an_escaped_letter_leads_to_no_route_but_an_ordered_one() -> None:
+    assert ROUTED.match(b"POST", b"/%73earch").mode is Mode.ORDERED
+    assert ROUTED.match(b"GET", b"/%69ncr").mode is Mode.ORDERED
+    assert ROUTED.match(b"GET", b"/users/%61%20b/avatar").mode is Mode.STALE

@@ -118,8 +118,9 @@ def test_another_version_of_the_service_is_admitted_while_nothing_was_asked(tmp_
         directory.admit(cluster, one)
     assert directory.known_cluster() == cluster
     either = directory.admit(cluster, one, keep_log=True)
-    assert either.versions == [one, two]
-    assert directory.admit(either, two).versions == [two, one], "the user said that they do the same"
+    assert either.versions == [one]
+    with pytest.raises(IdentityRefused, match="written by `one`"):
+        directory.admit(either, two)  # nobody has said that it knows what the other one was asked
     directory.remember(cluster)
     data = directory.replica("r1") / "data"
     made(SnapshotStore(data / "snapshots", cluster.cluster), 1, cluster=cluster.cluster)

@@ -9,7 +9,7 @@ from tests.storage.made import made
 from tests.storage.spoiling import BALLOT, IDENTITY, value
 
 from outlive.consensus.core import Persist
-from outlive.ops.version import Stopped, Version, most_alike, requests_at_stake
+from outlive.ops.version import Stopped, Version, most_alike, requests_at_stake, share_newest_snapshot
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
 from outlive.types import ReplicaId
@@ -121,3 +121,13 @@ def test_a_deploy_goes_on_from_the_state_that_most_have(tmp_path: Path) -> None:
 
 def interrupt(path: Path) -> None:
     raise KeyboardInterrupt
+
+
+def test_all_get_the_newest_snapshot_and_keep_their_own(tmp_path: Path) -> None:
+    replicas = Replicas(tmp_path)
+    for number, index in ((1, 2), (2, 4)):
+        replicas.log(number, 5, 5)
+        replicas.snapshot(number, index)
+    share_newest_snapshot(replicas.all)
+    held = (SnapshotStore(directory / "snapshots", IDENTITY.cluster).held for directory, _ in replicas.all)
+    assert [[snapshot.index for snapshot in each] for each in held] == [[4, 2], [4]]

@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 
 from outlive.errors import StorageBroken
 from outlive.replica import kept_ledger
-from outlive.replica.answers import DIGEST_BYTES, SAID_503, Ledger
+from outlive.replica.answers import DIGEST_BYTES, SAID_503, Ledger, to_request
 from outlive.replica.kept_ledger import KeptLedger, cut_file
 from outlive.sim.power import Power
 
@@ -193,6 +193,17 @@ def test_a_rescue_keeps_the_agreed_answers_up_to_an_index(file: Path, last: int,
     first.put(1, digests(1, 2, 3, 4))
     first.settle(3)
     first.outvoted.touch()
-    cut_file(file, KIND, last)
+    cut_file(file, KIND, last, ())
     again = opened(file)
     assert (held(again), again.agreed_at_start, again.forgotten_until) == ((1, digests(*left)), len(left), None)
+
+
+@pytest.mark.parametrize(("voted", "last"), [(b"abcd", 3), (b"abxd", 1), (b"xbcd", 0), (b"ab", 1)])
+def test_a_rescue_keeps_the_answers_to_what_was_voted_for(file: Path, voted: bytes, last: int) -> None:
+    """The disk learns late that a slot is chosen. A failure does not tell its request, but a later answer does."""
+    created = (201).to_bytes(2, "big").ljust(DIGEST_BYTES, b"\1")
+    first = opened(file, first_life=True)
+    first.put(1, to_request(b"aa", created) + SAID_503 + to_request(b"cc", created) + SAID_503)
+    first.settle(4)
+    cut_file(file, KIND, 0, [bytes([letter]) * 16 for letter in voted])
+    assert opened(file).last == last

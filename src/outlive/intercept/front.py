@@ -12,6 +12,7 @@ here before (508), and keys or indices that make no sense. Everything else is th
 from __future__ import annotations
 
 import functools
+import itertools
 import posixpath
 import re
 from collections.abc import Callable
@@ -36,6 +37,8 @@ OUTCOMES_PATH = b"/.well-known/outlive/outcomes/"
 """Followed by a request id in hexadecimal: what became of it."""
 _RESERVED_PATH = b"/.well-known/outlive/"
 
+_PREFIXES = frozenset({b"script_name", b"script-name", b"x_script_name", b"x-script-name"})
+_REROUTING = _PREFIXES.union(METHOD_OVERRIDES)
 _INDEX = re.compile(rb"[0-9]{1,18}")
 _REQUEST_ID = re.compile(rb"[0-9a-f]{32}")
 _READ_MODES = {Mode.READ: ReadMode.LINEARIZABLE, Mode.STALE: ReadMode.STALE, Mode.PASS: ReadMode.PASS}
@@ -110,6 +113,8 @@ class Front:
         """Answer one request, now or later."""
         route = self._policy.match(request.method, request.target)
         answer = self._answer_here(request) or _refuse(request, route)
+        if answer is None and route.mode is not Mode.ORDERED and self._may_mean_an_ordered_route(request):
+            answer = _bad_field("By a field that overrides its method or a part of its path, it may be a write.")
         if answer is not None:
             respond(answer, self._ours, False)
         elif route.mode is Mode.ORDERED:
@@ -120,6 +125,14 @@ class Front:
             self._upgrade(request, None, respond)
         else:
             self._read(request, _READ_MODES[route.mode], respond)
+
+    def _may_mean_an_ordered_route(self, request: Request) -> bool:
+        """Say whether a service that heeds such fields may execute as a write what one copy alone would get."""
+        if _REROUTING.isdisjoint(request.values):
+            return False
+        methods = {request.method, *(value.upper() for _, name, value in request.fields if name in METHOD_OVERRIDES)}
+        readings = itertools.product(methods, _targets(request))
+        return any(self._policy.match(method, target).mode is Mode.ORDERED for method, target in readings)
 
     def _submit(self, request: Request, respond: Respond) -> None:
         key, fingerprint = None, b""
@@ -165,7 +178,7 @@ class Front:
             return problem(508, "loop_detected", "The request came back", "A service must not call its own front door.")
         if request.target.startswith(_RESERVED_PATH):
             return self._answer_reserved(request)
-        if self._private and self._may_be_private(request.target):
+        if self._private and any(map(self._may_be_private, _targets(request))):
             return problem(403, "private_path", "This path is not for clients", "It serves the replication alone.")
         if request.method == b"OPTIONS" and int(request.values.get(b"max-forwards", b"1")) == 0:
             return Outcome(200, _ALLOW, b"")
@@ -193,6 +206,16 @@ class Front:
             return problem(404, "unknown_request", "No such outcome is stored", hint)
         state = {"request_id": digits.decode(), "index": reply.index, "status": reply.outcome.status}
         return Outcome(200, _JSON, msgspec.json.encode(state))
+
+
+def _targets(request: Request) -> set[bytes]:
+    """Return the target, and what is left of it where a field names a prefix. gunicorn cuts that off for us."""
+    targets = {request.target}
+    if not _PREFIXES.isdisjoint(request.values):
+        prefixes = [value for _, name, value in request.fields if name in _PREFIXES]
+        for whole, prefix in itertools.product((request.target, unquote_to_bytes(request.target)), prefixes):
+            targets.add(b"/" + whole.removeprefix(prefix).removeprefix(b"/"))
+    return targets
 
 
 def _hides_a_write(request: Request) -> bool:

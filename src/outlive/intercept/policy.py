@@ -8,7 +8,8 @@ the same handler.
 Where routes are set, a path that could be understood in two ways (dot segments, doubled or encoded slashes,
 backslashes, path parameters, broken escapes) matches none. It is ordered if any path with its method may be, so that no
 write gets by. Else it reads: an ordered read that answers by chance would stop all writes. For the same reason an
-ordered route matches whatever the case, with or without a slash at the end: Express takes those for the same.
+ordered route matches whatever the case, with or without a slash at the end: Express takes those for the same. And any
+other route has to match without decoding too: for Express, /%73earch is not /search.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from outlive.errors import Misuse
 from outlive.protocols.fields import SAFE_METHODS
 
 _TWOFOLD = re.compile(rb"//|/\.\.?(?:/|\Z)|[\\;\x00-\x1f\x7f]|%(?:2[Ff]|5[Cc])|%(?![0-9A-Fa-f]{2})")
+_NEEDED_ESCAPE = re.compile(rb"%(?:20|[89A-Fa-f][0-9A-Fa-f])")
 _WILDCARDS = {"**": ".*", "*": "[^/]*"}
 
 
@@ -73,9 +75,15 @@ class RoutePolicy:
             keyed = any(route.key_required for route in ordered)
             return Route("**", Mode.ORDERED, key_required=keyed) if ordered else default
         for pattern, methods, route in self._routes:
-            if (not methods or method in methods) and pattern.fullmatch(decoded):
+            matches = (not methods or method in methods) and pattern.fullmatch(decoded)
+            if matches and (route.mode is Mode.ORDERED or decoded == path or pattern.fullmatch(_as_sent(path))):
                 return route
         return default
+
+
+def _as_sent(path: bytes) -> bytes:
+    """Decode only what can't be sent without an escape."""
+    return _NEEDED_ESCAPE.sub(lambda escape: unquote_to_bytes(escape[0]), path)
 
 
 def _compile(route: Route) -> re.Pattern[bytes]:

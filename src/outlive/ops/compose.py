@@ -19,11 +19,11 @@ from typing import NamedTuple
 
 from outlive import limits, registry
 from outlive.addresses import is_loopback, join_address, split_address
-from outlive.config import SidecarConfig, child_environment
+from outlive.config import SidecarConfig, child_environment, route_policy
 from outlive.errors import Broken, Misuse
 from outlive.intercept.connection import Deadlines
 from outlive.intercept.front import Front, FrontOptions
-from outlive.intercept.policy import Mode, Route, RoutePolicy
+from outlive.intercept.policy import Mode
 from outlive.intercept.server import HttpServer, ServerOptions
 from outlive.ops import drill
 from outlive.ops.mounts import enter_mounts
@@ -226,7 +226,7 @@ def front(config: SidecarConfig, desk: AnswerDesk, share: Shares) -> HttpServer:
     )
     http = config.http
     return HttpServer(
-        Front(desk, _policy(config), options, asyncio.get_running_loop().time),
+        Front(desk, route_policy(config.routes), options, asyncio.get_running_loop().time),
         ServerOptions(
             deadlines=Deadlines(
                 head_seconds_max=http.head_seconds_max,
@@ -298,14 +298,10 @@ def saving(config: SidecarConfig) -> Saving | None:
 
 def samples(config: SidecarConfig) -> Samples:
     """Sample reads of the service, by the routes that it has now."""
-    policy, reads = _policy(config), (Mode.READ, Mode.STALE)
+    policy, reads = route_policy(config.routes), (Mode.READ, Mode.STALE)
     return Samples(
         config.app.address, config.snapshot.ignore, lambda target: policy.match(b"GET", target).mode in reads
     )
-
-
-def _policy(config: SidecarConfig) -> RoutePolicy:
-    return RoutePolicy([Route(one.path, Mode(one.mode), tuple(one.methods), one.key_required) for one in config.routes])
 
 
 def _front_url(address: str) -> str:

@@ -20,7 +20,7 @@ from outlive.ops.compose import founders
 from outlive.ops.memberships import PAUSE_SECONDS, Cluster, Supervised, Unsupervised
 from outlive.ops.options import Admin, Color, DataDir, Format, Replica, Tls, known_name, run_directory, sidecar_listener
 from outlive.ops.version import Stopped
-from outlive.replica.majority import DIRECTORY_NAME, forget_answers_after
+from outlive.replica.majority import DIRECTORY_NAME, forget_lost_answers
 from outlive.storage import Identity
 from outlive.storage.rescue import Rescued
 from outlive.storage.rescue import rescue as rescue_directory
@@ -126,9 +126,11 @@ def _rescue(config_file: Path) -> Rescued:
     identity = Identity(config.cluster, ReplicaId(config.replica), config.epoch, config.consensus)
     directory = Path(config.data_dir)
     done = rescue_directory(directory, identity, founders(config), datetime.now(UTC))
-    chosen = Stopped(directory, identity._replace(epoch=done.epoch)).last_chosen()
+    if config.files is not None:
+        return done
+    chosen, voted = Stopped(directory, identity._replace(epoch=done.epoch)).known()
     try:
-        forget_answers_after(chosen, directory / DIRECTORY_NAME, config.ignored_fields)
+        forget_lost_answers(chosen, voted, directory / DIRECTORY_NAME, config.ignored_fields)
     except OSError as error:
         raise StorageBroken(f"{error.strerror} - {error.filename}", "mend that, and rescue it again") from error
     return done

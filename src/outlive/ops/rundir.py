@@ -28,7 +28,7 @@ import msgspec
 
 from outlive.durable import fsync_path, remove_tree, replace_file
 from outlive.errors import Broken, IdentityRefused, Misuse, NetworkRefused, StorageBroken
-from outlive.ops.version import ALIKE_MAX, Stopped, Version, drop_place, most_alike, requests_at_stake
+from outlive.ops.version import Stopped, Version, drop_place, most_alike, requests_at_stake, share_newest_snapshot
 from outlive.storage import Identity
 from outlive.storage.identity import STORE_NAME
 from outlive.storage.room import drop_ballast
@@ -61,7 +61,7 @@ class ClusterInfo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     founded: bool = False
     """All had their data once: who has none now has lost it."""
     versions: list[Version] = []
-    """Of the service: the one that ran last, and others of which the user said that they do the same with the log."""
+    """The version of the service that ran last; empty before the first run."""
     files: str = ""
     """Which directory the replicas have the files of, as seen from the project, if they are replicated."""
     snapshots_doubted: bool = False
@@ -195,15 +195,15 @@ class RunDirectory:
         """
         if cluster.versions[:1] == [version]:
             return cluster
-        alike = [one for one in cluster.versions if one != version]
-        if alike == cluster.versions and alike and not keep_log:
-            self._refuse_if_at_stake(cluster, alike[0].change_to(version))
+        if cluster.versions and not keep_log:
+            self._refuse_if_at_stake(cluster, cluster.versions[0].change_to(version))
             self._refuse_if_unmigrated(cluster, version)
             self._close_log(cluster, ignored)
-            alike = []
+        elif cluster.versions and not cluster.files:
+            share_newest_snapshot(self._stopped(cluster))
         for home in self.path.glob("r[0-9]*"):
             drop_place(home, self.project)
-        cluster = msgspec.structs.replace(cluster, versions=[version, *alike[: ALIKE_MAX - 1]], may_have_migrated=False)
+        cluster = msgspec.structs.replace(cluster, versions=[version], may_have_migrated=False)
         self.remember(cluster)
         return cluster
 
@@ -213,7 +213,8 @@ class RunDirectory:
             raise IdentityRefused(
                 f"{change}, and in the last run the service did not take its snapshots back - {self.path}",
                 "if this change mends that, and answers requests as the last version did, add --keep-log; to undo a"
-                " deploy, give the newest before-N in there as --data-dir; `outlive logs` says what failed",
+                " deploy and all writes since, give the newest before-N in there as --data-dir; `outlive logs` says"
+                " what failed",
             )
         replicas = self._stopped(cluster)
         if requests := requests_at_stake(replicas):
@@ -222,7 +223,7 @@ class RunDirectory:
             raise IdentityRefused(
                 f"{change}, and what was asked since (requests: {requests}) would be executed again by other rules:"
                 f" answered writes could vanish - {self.path}",
-                "if it answers them alike, add --keep-log; else have the old version take a last snapshot"
+                "if it answers and stores them alike, add --keep-log; else have the old version take a last snapshot"
                 " (docs/snapshots.md), and see in its log that it did; --fresh drops them",
             )
 

@@ -90,6 +90,8 @@ class Supervisor:
             )
         if run.files and not cluster.versions:
             display.note(f"a new cluster begins with a copy of {run.files}, and keeps its data in {directory.path}")
+        if cluster.left_at is not None:
+            display.note(f"this data was left at a deploy, and lacks later writes in {directory.path.parent}")
         if directory.kept is not None:
             display.note(f"another version goes on; the one before can be run with --data-dir {directory.kept}")
         remove_tree(directory.project)

@@ -21,18 +21,18 @@ import msgspec
 
 from outlive.consensus.core import Persist
 from outlive.durable import empty_directory, fsync_path, remove_tree
+from outlive.errors import StorageBroken
 from outlive.replica.difference import first_difference
 from outlive.replica.place import Place
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME, claimed_mode
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import DIRECTORY_NAME, NEW, Snapshot, SnapshotStore
-from outlive.types import Index
+from outlive.types import Batch, Index
+from outlive.wire import decode_batch
 
 NAMES_MAX = 5
 """Changed files that a refusal names."""
-ALIKE_MAX = 10
-"""Versions that are remembered for one log."""
 
 
 class Version(msgspec.Struct, frozen=True):
@@ -66,21 +66,24 @@ class Stopped(NamedTuple):
 
     def last_request(self) -> Index:
         """Return the index of the last request in the log. A vote counts: it may have been chosen, and answered."""
-        return sum(self._requests())
+        chosen, voted = self._log()
+        return chosen + sum(batch.size for batch in voted)
 
-    def last_chosen(self) -> Index:
-        """Return the index of the last request that is known to be chosen, by the log or by a snapshot."""
-        snapshot = self.snapshot()
-        return max(self._requests()[0], snapshot.index if snapshot else 0)
+    def known(self) -> tuple[Index, list[bytes]]:
+        """Return the last request that the log or a snapshot shows as chosen, and the ids of later votes."""
+        (chosen, voted), snapshot = self._log(), self.snapshot()
+        ids = [command.request_id for batch in voted if batch.size for command in decode_batch(batch)]
+        last = max(chosen, snapshot.index if snapshot else 0)
+        return last, ids[last - chosen :]
 
-    def _requests(self) -> tuple[Index, int]:
-        """Return where the chosen part of the log ends, and how many more requests were voted for."""
+    def _log(self) -> tuple[Index, list[Batch]]:
+        """Return the index at which the chosen part of the log ends, and what was voted for after that."""
         if not (self.directory / MARKER_NAME).exists():
-            return 0, 0
+            return 0, []
         with self._store() as store:
             recovered = store.recover()
-            chosen = sum(store.counts(recovered.base.slot + 1, recovered.chosen))
-            return recovered.base.index + chosen, sum(vote.batch.size for vote in recovered.votes.values())
+            chosen = recovered.base.index + sum(store.counts(recovered.base.slot + 1, recovered.chosen))
+        return chosen, [vote.batch for _, vote in sorted(recovered.votes.items())]
 
     def snapshot(self) -> Snapshot | None:
         """Return the newest snapshot that can be read."""
@@ -108,16 +111,20 @@ class Stopped(NamedTuple):
 
         What is here goes only once that is on the disk: if this is broken off, the next start has to find a snapshot.
         """
-        snapshot, place = other.snapshot(), self.directory / DIRECTORY_NAME
-        if snapshot is None:
-            return
+        if snapshot := other.snapshot():
+            taken = self.add_snapshot(snapshot)
+            for needless in set(taken.parent.iterdir()) - {taken}:
+                needless.unlink()
+
+    def add_snapshot(self, snapshot: Snapshot) -> Path:
+        """Copy another replica's snapshot here, durably, and return its new path."""
+        place = self.directory / DIRECTORY_NAME
         draft, taken = place / f"0{NEW}", place / snapshot.path.name
         shutil.copyfile(snapshot.path, draft)
         fsync_path(draft)
         draft.replace(taken)
         fsync_path(place)
-        for needless in set(place.iterdir()) - {taken}:
-            needless.unlink()
+        return taken
 
     def drop_log(self) -> None:
         """Drop what the newest snapshot stands for, so that nobody can execute it."""
@@ -149,6 +156,23 @@ def drop_place(home: Path, old_project: Path) -> None:
     if (home / "place").exists() and Place(home / "place", old_project).strays():
         remove_tree(home / "app")
     remove_tree(home / "place")
+
+
+def share_newest_snapshot(replicas: Sequence[Stopped]) -> None:
+    """Have another version execute the same part of the log at all replicas. Raises StorageBroken.
+
+    It may answer alike and store something else. Each copy would then hold another mix of old and new.
+    """
+    held = {replica: snapshot for replica in replicas if (snapshot := replica.snapshot())}
+    newest = max(held.values(), key=lambda snapshot: snapshot.slot, default=None)
+    for replica in replicas:
+        is_behind = newest and (replica not in held or held[replica].slot < newest.slot)
+        if newest and is_behind and (replica.directory / MARKER_NAME).exists():
+            try:
+                replica.add_snapshot(newest)
+            except OSError as error:
+                what = f"a snapshot can't be copied: {error.strerror} - {replica.directory}"
+                raise StorageBroken(what, "make room, and start again") from error
 
 
 def most_alike(replicas: Sequence[Stopped], ignored: Sequence[str]) -> tuple[Stopped, list[Stopped]]:

@@ -254,6 +254,16 @@ class Ledger:
         assert first >= self.first, (first, self.first)
         return bytes(self._data[(first - self.first) * DIGEST_BYTES : max(0, last + 1 - self.first) * DIGEST_BYTES])
 
+    def last_answer_to(self, request_ids: Iterable[bytes], after: Index) -> Index:
+        """Return how far the answers after an index are seen to be to these requests. Not all digests tell."""
+        last = after
+        for index, request_id in enumerate(request_ids, after + 1):
+            request = self.get(index)[2:4]
+            if request not in (_NO_REQUEST, request_id[:2]):
+                break
+            last = last if request == _NO_REQUEST else index
+        return last
+
     def put(self, first: Index, digests: bytes) -> None:
         """Write digests from `first` on, in place of what is there and beyond the end."""
         assert self.first <= first <= self.last + 1, (first, self.first, self.last)

@@ -17,6 +17,7 @@ from __future__ import annotations
 import contextlib
 import os
 import struct
+from collections.abc import Iterable
 from pathlib import Path
 from zlib import crc32
 
@@ -197,12 +198,13 @@ class KeptLedger(Ledger):
             self.forgotten_until = None
 
 
-def cut_file(path: Path, kind: bytes, last: Index) -> None:
-    """Leave only agreed answers up to `last` in a stopped replica's file; none, if it is damaged. Raises OSError."""
+def cut_file(path: Path, kind: bytes, chosen: Index, voted: Iterable[bytes]) -> None:
+    """Leave only agreed answers to the commands of a rescued replica in its file; none, if that is damaged."""
     path.with_suffix(_OUTVOTED).unlink(missing_ok=True)
     with contextlib.suppress(StorageBroken):
         ledger = KeptLedger(path, kind, first_life=False)
-        last = min(last, ledger.agreed_at_start)  # a later one may be a failure of this copy alone
+        # One that is not agreed may be a failure of this copy alone.
+        last = min(ledger.last_answer_to(voted, chosen), ledger.agreed_at_start)
         if ledger.first <= last:
             ledger.cut(last)
             ledger.forgotten_until = None

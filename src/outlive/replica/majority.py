@@ -331,13 +331,14 @@ class Majority:
             self.on_rebuild(Trouble(index, why))
 
 
-def forget_answers_after(last: Index, directory: Path, noise: Iterable[str]) -> None:
-    """Prepare the answers of a stopped replica for a rescue: later commands may be lost, and others take their places.
+def forget_lost_answers(chosen: Index, voted: Iterable[bytes], directory: Path, noise: Iterable[str]) -> None:
+    """Drop the answers to commands that a rescued replica lacks, for others take their places. Raises OSError.
 
-    Earlier answers stay. Without them a replay would execute what had failed, and give its ids to other requests.
+    It has those up to `chosen`, and then those with the ids in `voted`. Their answers stay. Without them a replay would
+    execute what had failed, and give its ids to other requests.
     """
     (directory / _REPORTS).unlink(missing_ok=True)  # they were promises to replicas that are gone
-    cut_file(directory / _LEDGER, AnswerDigest(noise).kind, last)
+    cut_file(directory / _LEDGER, AnswerDigest(noise).kind, chosen, voted)
 
 
 def _parted(index: Index) -> StorageBroken:

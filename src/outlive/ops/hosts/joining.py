@@ -52,7 +52,7 @@ def refuse_used(rules: str, rows: Sequence[Row]) -> None:
     """
     seated = _seated(rows)
     if any(row["rules"] != rules and _may_be_used(row) for row in seated):
-        hint = f"give this host the same; if its version answers old requests alike, {how_to_accept(rules)}"
+        hint = f"give this host the same; if it answers and stores old requests alike, {how_to_accept(rules)}"
         raise Misuse("the cluster runs another version of the service, and may have been asked something", hint)
     if 2 * len(seated) <= len(rows):
         what = "the service has changed here, and too few hosts tell whether it was used"
@@ -84,7 +84,7 @@ def _refuse_misfit(own: Row, seated: Sequence[Row]) -> None:
     by_files = any(rules.startswith(BY_FILES) for rules in (own["rules"], *theirs))
     if own["rules"] not in theirs and (by_files or not own["accepted"]):
         what = "the cluster runs another version of the service, or replicates other files"
-        other_way = "" if by_files else f"; if its version answers old requests alike, {how_to_accept(own['rules'])}"
+        other_way = "" if by_files else f"; if it answers and stores old requests alike, {how_to_accept(own['rules'])}"
         raise Misuse(what, f"give this host the same{other_way}")
     for row in seated:
         # Whoever has our version may have got it while the log was empty, with nobody's word for it.

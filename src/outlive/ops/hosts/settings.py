@@ -153,7 +153,7 @@ def _changed(before: Served, now: Served, data: Path) -> IdentityRefused:
         what = f"the replicas have the files of {before.files}, not of {now.files} - {data}"
         return IdentityRefused(what, f"undo the change; if they are to move there as they are, {accept}")
     what = f"{before.version.change_to(now.version)}: answered writes could vanish in a replay - {data}"
-    return IdentityRefused(what, f"undo the change; if it answers old requests alike, {accept}")
+    return IdentityRefused(what, f"undo the change; if it answers and stores old requests alike, {accept}")
 
 
 def sidecar_config(run: RunConfig, directories: Layout, seat: Seat, served: Served) -> SidecarConfig:
