@@ -181,3 +181,6 @@ def test_what_only_the_answer_to_a_write_shows_keeps_the_log_and_outlives_a_rest
     cluster.kill_everything()
     cluster = clusters.start(NOTES, *SNAPSHOTS)
     assert like()
+    assert cluster.stop() == 0
+    cluster = clusters.start((*NOTES, "--limit", "1000000"), *SNAPSHOTS, "--keep-log")
+    like()  # another version, which might have mended the export, does not begin with the old snapshots either

@@ -1,4 +1,4 @@
-"""A wrong read counts until the service changes, or the operator ignores it."""
+"""A wrong read counts against a version of the service and its snapshots, until the operator ignores it."""
 
 from __future__ import annotations
 
@@ -17,6 +17,14 @@ def test_it_outlives_a_restart_but_not_a_new_version_or_an_ignore(tmp_path: Path
     assert KeptMisread(file, "one", []).found == WRONG
     assert KeptMisread(file, "two", []).found is None
     assert KeptMisread(file, "one", [WRONG.read.pattern]).found is None
+
+
+def test_a_new_version_doubts_the_snapshots_of_the_old_one_and_not_its_own(tmp_path: Path) -> None:
+    file, other = tmp_path / "misread.json", Misread("two", WRONG.read)
+    KeptMisread(file, "one", []).learn(WRONG)
+    KeptMisread(file, "two", []).learn(other)
+    mended = KeptMisread(file, "three", [])
+    assert [mended.against(version) for version in ("one", "two", "three")] == [WRONG, other, None]
 
 
 def test_a_read_without_an_answer_does_not_count(tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ from outlive.replica.apply import FAILED_BEFORE
 from outlive.replica.difference import CHANCE, Difference
 from outlive.replica.drivers import HttpDriver, StateDriver
 from outlive.replica.notes import SetAside, note_command
-from outlive.replica.samples import Samples
+from outlive.replica.samples import NO_ANSWER, Samples
 from outlive.replica.service import Prepare
 from outlive.replica.sessions import SessionTable
 from outlive.replica.stand_in import INCOMPLETE, DrillReport, StandIn, carry_out
@@ -202,6 +202,34 @@ async def test_an_answer_shows_state_that_both_snapshots_leave_out(
     report = await drilled.report(ALL, *ignored)
     assert report.result == result
     assert ("a start from a snapshot changes POST /, its answer" in report.why) == (result == "failed")
+
+
+@pytest.mark.parametrize(("times", "result"), [(1, "passed"), (9, "failed")])
+async def test_a_write_that_keeps_failing_counts_though_the_states_are_equal(
+    drilled: Drilled, times: int, result: str
+) -> None:
+    """It needs what the snapshot has left out."""
+    failures = iter(range(times))
+
+    async def fail_at_10(request: Request, writer: asyncio.StreamWriter) -> None:
+        drilled.service.status = 500 if request.body == b"10" and next(failures, None) is not None else 200
+        await drilled.service.serve(request, writer)
+
+    drilled.service.answer = fail_at_10
+    sessions = SessionTable()
+    sessions.store(10, command(10), Outcome(200, b"", b""))
+    drilled.sessions = list(sessions.dump())
+    assert (await drilled.report(ALL)).result == result
+
+
+@pytest.mark.parametrize(("times", "why"), [(1, ""), (2, "GET /one, its answer")])
+async def test_a_read_that_two_stand_ins_do_not_answer_is_a_wrong_one(
+    drilled: Drilled, monkeypatch: pytest.MonkeyPatch, times: int, why: str
+) -> None:
+    """Only a wrong one is remembered across a restart."""
+    unanswered = iter([Difference("GET /one", NO_ANSWER, "")] * times)
+    monkeypatch.setattr(Samples, "differing", lambda self, snapshot: next(unanswered, None))
+    assert str((await drilled.report(ALL)).difference or "") == why
 
 
 async def test_a_service_that_is_killed_once_goes_on(drilled: Drilled, monkeypatch: pytest.MonkeyPatch) -> None:

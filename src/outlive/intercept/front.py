@@ -251,10 +251,14 @@ def _readings(target: bytes) -> set[bytes]:
     """Return the paths that a lenient service may read in a target, so that none is reached by a disguise."""
     path = unquote_to_bytes(_PARAMETERS.sub(b"", target.partition(b"?")[0]))
     plain = [_PARAMETERS.sub(b"", each).replace(b"\\", b"/") for each in (path, path.partition(b"?")[0])]
+    # A pattern's "$" matches before a newline, and Rails takes what follows a dot for a format.
+    plain += [cut for each in plain for cut in (_UNSEEN.sub(b"", each), _ENDING.sub(b"", each))]
     return {posixpath.normpath(b"/" + each.lstrip(b"/")).lower() for each in plain}
 
 
-_SEPARATORS = re.compile(rb"[/\\;?]")
+_SEPARATORS = re.compile(rb"[/\\;?#\x00-\x20]")
+_UNSEEN = re.compile(rb"[\x00-\x20\x7f]")
+_ENDING = re.compile(rb"[#\x00].*|\.\w+/?$", re.DOTALL)
 _PARAMETERS = re.compile(rb";[^/]*")
 """Of a segment (RFC 3986 §3.3)."""
 

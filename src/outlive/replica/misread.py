@@ -1,8 +1,8 @@
 """The memory of a sample read, or a command in a drill, that a restored service answered wrongly.
 
 Such a read shows a fault of the service, not of one snapshot. Earlier and later snapshots hold other samples, and
-would pass by luck. So all snapshots stay in doubt, at all replicas and across restarts, until the service has another
-version or the operator ignores that read.
+would pass by luck. So all snapshots of that version stay in doubt, at all replicas and across restarts, until the
+operator ignores that read. A version that mends the export can't tell what the old ones lack, so it doubts them too.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ from outlive.replica.samples import ANSWER, KEY_ORDER
 
 log = structlog.get_logger(room="replica")
 
+VERSIONS_MAX = 16
+
 
 class Misread(msgspec.Struct, frozen=True):
     """A read, and the version of the service whose snapshot it was found with."""
@@ -29,25 +31,38 @@ class Misread(msgspec.Struct, frozen=True):
 
 
 class KeptMisread:
-    """The first one that counts against this version of the service; it is kept in `file`."""
+    """The first one that counts against each of the last versions of the service; they are kept in `file`."""
 
     def __init__(self, file: Path, version: str, ignored: Sequence[str]) -> None:
         self._version = version
-        self.found: Misread | None = None
         self._file = file
         self._ignored = ignored
+        self._by_version: dict[str, Misread] = {}
         try:
             with contextlib.suppress(FileNotFoundError):
-                self.learn(msgspec.json.decode(file.read_bytes(), type=Misread))
+                kept = msgspec.json.decode(file.read_bytes(), type=list[Misread])
+                self._by_version = {one.version: one for one in kept if self._counts(one)}
         except (OSError, msgspec.MsgspecError) as error:
             log.warning("can't be read", file=str(file), why=str(error))  # peers have it too
 
+    @property
+    def found(self) -> Misread | None:
+        """The one that counts against the version that runs."""
+        return self._by_version.get(self._version)
+
+    def against(self, version: str) -> Misread | None:
+        """Return why the version that runs can't rely on a snapshot that was taken by `version`."""
+        return self.found or self._by_version.get(version)
+
     def learn(self, misread: Misread) -> None:
-        """Keep one that was found here or at a peer, if it counts. A missing answer may be a killed service."""
-        counts = misread.version == self._version and misread.read.at in (ANSWER, KEY_ORDER)
-        if counts and self.found is None and not any(map(misread.read.is_within, self._ignored)):
-            self.found = misread
+        """Keep one that was found here or at a peer, if it counts. Another version's snapshot may be migrated."""
+        if misread.version == self._version and self.found is None and self._counts(misread):
+            self._by_version[misread.version] = misread
             try:
-                replace_file(self._file, msgspec.json.encode(misread))
+                replace_file(self._file, msgspec.json.encode([*self._by_version.values()][-VERSIONS_MAX:]))
             except OSError as error:
                 log.warning("can't be kept", file=str(self._file), why=error.strerror)
+
+    def _counts(self, misread: Misread) -> bool:
+        """A missing answer may be a killed service."""
+        return misread.read.at in (ANSWER, KEY_ORDER) and not any(map(misread.read.is_within, self._ignored))

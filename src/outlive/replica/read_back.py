@@ -27,7 +27,7 @@ from outlive.storage.snapshots import Snapshot, SnapshotStore
 
 GIVEN_BACK = "given-back"
 """A directory beside the snapshot, with what the service gave out."""
-OF_THIS_VERSION = "some snapshot of this version, perhaps another one,"
+OF_THIS_VERSION = "this snapshot, or another of the same version,"
 
 
 class ReadBack(NamedTuple):
@@ -59,7 +59,7 @@ class ReadBack(NamedTuple):
         """Remember a wrong read that a report on `snapshot` names. Nothing passes while there is one."""
         if report.difference is not None:
             self.misread.learn(Misread(snapshot.manifest.version, report.difference))
-        found = self.misread.found
+        found = self.misread.against(snapshot.manifest.version)
         return not_taken_back(found.read, OF_THIS_VERSION) if found and report.result == "passed" else report
 
 

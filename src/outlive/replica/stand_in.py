@@ -22,7 +22,7 @@ import itertools
 import os
 import re
 import shlex
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Literal
 
@@ -41,7 +41,7 @@ from outlive.replica.letters import request_line
 from outlive.replica.majority import Majority, MajorityOptions
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import Restorer
-from outlive.replica.samples import ANSWER, LEFT_OUT, Samples
+from outlive.replica.samples import ANSWER, LEFT_OUT, NO_ANSWER, Samples
 from outlive.replica.service import Service
 from outlive.replica.sessions import SessionTable
 from outlive.replica.starter import StateMode
@@ -178,8 +178,8 @@ class StandIn:
                 theirs, ours = living.get(index), self.outcomes.get(index)
                 if theirs is None or ours is None or self._meaning(theirs) == self._meaning(ours):
                     continue
-                if max(theirs.status, ours.status) >= 500:
-                    return None  # it may have failed for a moment, and later answers may rest on that
+                if theirs.status >= 500 > ours.status:
+                    return None  # it may have failed there for a moment, and later answers may rest on that
                 found = Difference(request_line(command.head), ANSWER, LEFT_OUT)
                 if theirs.status < 400 and not any(map(found.is_within, self._ignored)):
                     return found
@@ -286,18 +286,28 @@ async def carry_out(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequ
 async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered]) -> DrillReport:
     if lost := stand_in.between(start, await stand_in.carry_on(start)):
         return not_taken_back(lost)
-    misread = stand_in.misread
+    misread = await _misread(stand_in, lambda: stand_in.carry_on(start))
     living = SessionTable.load(end.sessions()).outcomes()
     there, left_out = await _replayed(stand_in, start, end, log, _failed(living))
     parted = stand_in.between(there, end)
     if not parted:
-        misread = misread or stand_in.misread or stand_in.misanswered(living, log)
+        misread = misread or stand_in.misanswered(living, log)
+        misread = misread or await _misread(stand_in, lambda: stand_in.carry_on(start, log, end, left_out))
         return not_taken_back(misread) if misread else DrillReport("passed")
     for state in (end, there):  # it may be the export that differs, which is no reason to refuse writes
         if lost := stand_in.between(state, await stand_in.carry_on(state)):
             return not_taken_back(lost)
     by_chance = stand_in.between(there, await stand_in.carry_on(start, log, end, left_out))
     return DrillReport("parted", difference=by_chance or msgspec.structs.replace(parted, cause=INCOMPLETE))
+
+
+async def _misread(stand_in: StandIn, again: Callable[[], Awaitable[Snapshot]]) -> Difference | None:
+    """Return the read that the last stand-in got wrong. One without an answer is tried `again`, in case of a kill."""
+    first = stand_in.misread
+    if first is None or first.at != NO_ANSWER:
+        return first
+    await again()
+    return msgspec.structs.replace(first, at=ANSWER) if stand_in.misread == first else stand_in.misread
 
 
 async def _replayed(
@@ -314,7 +324,7 @@ async def _replayed(
         failed = _failed(stand_in.outcomes)
         made_good = failed_there - failed - left_out
         failed_before, failed_here = failed_here, failed - failed_there
-        if not (made_good or failed_here - failed_before) or not stand_in.between(state, end):
+        if failed_here <= failed_before and not (made_good and stand_in.between(state, end)):
             return state, left_out
         left_out |= made_good
     raise Misbehaviour(f"a second copy of the service fails other requests in each of {REPLAYS_MAX} replays")

@@ -8,7 +8,6 @@ refused, as web frameworks do by default. With `--forget`, notes that are restor
 from __future__ import annotations
 
 import argparse
-import itertools
 import json
 import os
 import threading
@@ -22,7 +21,7 @@ OPTIONS.add_argument("--limit", type=int, default=1 << 30)
 
 notes: list[dict[str, str]] = []
 last: dict[str, str] = {}
-likes = itertools.count(1)
+likes: list[dict[str, str]] = []
 lock = threading.Lock()
 
 
@@ -37,7 +36,8 @@ class Notes(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         note = {"text": self.body().decode()}
         if self.path == "/like":
-            self.answer(200, {"likes": next(likes)})
+            likes.append(note)
+            self.answer(200, {"likes": len(likes)})
             return
         if options.ids:
             note["id"] = str(uuid.uuid4())
