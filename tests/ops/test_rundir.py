@@ -246,3 +246,20 @@ def test_a_run_keeps_to_its_way_to_replicate(before: str, now: str, hint: str, t
     directory.admit(directory.keep_to_files(directory.cluster(3, "sync", "paxos"), before), Version(["app"], {}))
     with pytest.raises(Misuse, match=hint):
         directory.keep_to_files(directory.cluster(3, "sync", "paxos"), now)
+
+
+def test_a_service_loses_its_own_state_if_another_version_has_run_on_it_since_the_snapshot(tmp_path: Path) -> None:
+    """That one may have migrated it, and died before it was ready."""
+    directory, one, two = RunDirectory(tmp_path), Version(["one"], {}), Version(["two"], {})
+    cluster = directory.admit(directory.cluster(1, "sync", "raft"), one)
+    data, own = directory.replica("r1") / "data", directory.replica("r1") / "app"
+    store = LmdbStore(data, Identity(cluster.cluster, ReplicaId(1), 1, cluster.consensus))
+    store.commit([Persist(1, BALLOT, [(1, value(1))], 1)])
+    store.close()
+    made(SnapshotStore(data / "snapshots", cluster.cluster), 1, cluster=cluster.cluster, version=one.digest)
+    own.mkdir()
+    cluster = directory.admit(cluster, two)
+    assert own.exists()
+    directory.admit(cluster, one)
+    assert not own.exists()
+    assert (tmp_path / "before-2" / "r1" / "app").exists()

@@ -21,7 +21,7 @@ from outlive.replica.notes import Resume, Unrepeatable
 from outlive.replica.place import Place
 from outlive.replica.processes import processes_of
 from outlive.replica.recovery import Recovery
-from outlive.replica.restore import Doubt, RestoreFailed, Restorer
+from outlive.replica.restore import TWO_VERSIONS_BACK, Doubt, RestoreFailed, Restorer
 from outlive.replica.service import ChildService
 from outlive.replica.upstream import Upstream
 from outlive.storage.snapshots import Snapshot, SnapshotStore
@@ -425,3 +425,22 @@ async def test_a_snapshot_in_slight_doubt_is_used_once_the_earlier_one_has_faile
     assert await restorer.newest() is new
     await restorer.confirm(new)
     assert restorer.unconfirmed == "it differs"
+
+
+@pytest.mark.parametrize("lacking", [False, True])
+async def test_a_version_goes_back_past_the_last_one_only_for_what_that_lacks(tmp_path: Path, lacking: bool) -> None:
+    """The second version has migrated the first one's state, which the third may not understand."""
+    store, ordering = SnapshotStore(tmp_path, CLUSTER), MemoryOrdering([batch_of(command(n)) for n in range(30)])
+    old, new = made(store, 10, version="one"), made(store, 20, version="two")
+    ordering.trim(ordering.base_at(10))
+
+    async def read_back(snapshot: Snapshot) -> Doubt | None:
+        return Doubt("a read differs", certain=False, lacking=lacking) if snapshot is new else None
+
+    restorer = Restorer(store, DirectoryDriver(tmp_path), ordering, _nobody, read_back)
+    restorer.version = "three"
+    if lacking:
+        with pytest.raises(RestoreFailed):
+            await restorer.confirm(new)
+    await restorer.confirm(old if lacking else new)
+    assert restorer.unconfirmed == (TWO_VERSIONS_BACK if lacking else "a read differs")

@@ -26,6 +26,7 @@ def made(
     cluster: str = CLUSTER,
     driver: str = "http",
     membership: Membership = MEMBERS,
+    version: str = "",
 ) -> Snapshot:
     """Write a snapshot the way a checkpoint does."""
     writer = store.writer()
@@ -35,4 +36,4 @@ def made(
     for one in slices:
         writer.write(one)
         writer.end_chunk()
-    return writer.commit(Manifest(cluster, driver, facts(slot, index, membership), service, writer.end_part()))
+    return writer.commit(Manifest(cluster, driver, facts(slot, index, membership), service, writer.end_part(), version))

@@ -232,16 +232,16 @@ class RunDirectory:
 
         A version that takes no write takes no snapshot, so what it has migrated is in none.
         """
-        if self._skipped_migration(cluster) not in (None, version.digest):
+        if cluster.may_have_migrated and self._earlier_version(cluster) not in (None, version.digest):
             raise IdentityRefused(
                 "the last version may have migrated the state, but took no write and so no snapshot: this one would get"
                 f" the state from before that - {self.path}",
                 "run the last version, write once, and stop it; if this one takes the older state, add --keep-log",
             )
 
-    def _skipped_migration(self, cluster: ClusterInfo) -> str | None:
-        """Return the version that took the newest snapshot, if the last one has run since and may have migrated it."""
-        snapshots = (replica.snapshot() for replica in self._stopped(cluster) if cluster.may_have_migrated)
+    def _earlier_version(self, cluster: ClusterInfo) -> str | None:
+        """Return the version that took the newest snapshot, if that is not the one that ran last."""
+        snapshots = (replica.snapshot() for replica in self._stopped(cluster))
         newest = max(filter(None, snapshots), key=lambda snapshot: snapshot.slot, default=None)
         taken_by = newest.manifest.version if newest else ""
         return None if taken_by in ("", cluster.versions[0].digest) else taken_by
@@ -252,8 +252,9 @@ class RunDirectory:
         if all(replica.snapshot() for replica in replicas):
             self.kept = self._copy_logs(cluster, replicas)
             source, parted = most_alike(replicas, ignored)
-            undoes_migration = self._skipped_migration(cluster) is not None
-            for home in (replica.directory.parent for replica in (replicas if undoes_migration else parted)):
+            if self._earlier_version(cluster) is not None:  # the last one may have migrated, even if it never came up
+                parted = replicas
+            for home in (replica.directory.parent for replica in parted):
                 # A `contract` service would be believed, and never be given the snapshot.
                 for own in filter(Path.exists, (home / "app", home / "place")):
                     own.rename(self.kept / home.name / own.name)

@@ -47,13 +47,15 @@ class ReadBack(NamedTuple):
             report = DrillReport("passed") if same else await _compare(self.driver, self.stage, snapshot)
         except (OutliveError, OSError) as error:
             return Doubt(f"its state can't be read back: {error}", certain=False)
+        lacking = self.misread.against(snapshot.manifest.version) is not None
         if report.result != "passed":
             may_migrate = snapshot.manifest.version != self.version
-            return Doubt(report.why, certain=report.difference is not None and not may_migrate)
+            return Doubt(report.why, report.difference is not None and not may_migrate, lacking)
         if read := await asyncio.to_thread(self.samples.differing, snapshot):
             report = not_taken_back(read)
         report = self.review(report, snapshot)
-        return None if report.result == "passed" else Doubt(report.why, certain=False)  # a read may only tell the date
+        certain = False  # a read may only tell the date
+        return None if report.result == "passed" else Doubt(report.why, certain, lacking)
 
     def review(self, report: DrillReport, snapshot: Snapshot) -> DrillReport:
         """Remember a wrong read that a report on `snapshot` names. Nothing passes while there is one."""

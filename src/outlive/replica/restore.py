@@ -29,6 +29,7 @@ log = structlog.get_logger(room="replica")
 T = TypeVar("T")
 UNCONFIRMED = "the service may lack some of its snapshot, and there is no earlier start here"
 UNCONFIRMED_HINT = "check its data now, unless that is a migration; a deploy keeps the old log in DATA_DIR/before-N"
+TWO_VERSIONS_BACK = "the last version's snapshots have failed, and this one is of a version before that"
 
 
 class Doubt(NamedTuple):
@@ -37,6 +38,8 @@ class Doubt(NamedTuple):
     why: str
     certain: bool
     """It does not. Else the states could not be compared, only a read differs, or a new version may have migrated."""
+    lacking: bool = False
+    """The version that took the snapshot is known to leave state out."""
 
 
 class RestoreFailed(Exception):
@@ -62,6 +65,8 @@ class Restorer:
         """The service must not run while it gets its state."""
         self.log_is_coming: Callable[[], bool] = lambda: False
         """Whether the log ends before the newest snapshot, and peers will tell the rest."""
+        self.version = ""
+        """Of the service."""
         self.unconfirmed = ""
         """What the service may lack of the last snapshot, with which it serves for want of an earlier start."""
         self._store = store
@@ -71,6 +76,8 @@ class Restorer:
         self._read_back = read_back
         self._failure = ""
         self._failed_at: Slot = 0
+        self._failed_versions: set[str] = set()
+        """Those that took the snapshots which were given up."""
         self._all_failed = False
         """Every snapshot here was given up in this start, so an earlier one is no way out."""
         self.tried: Counter[bytes] = Counter()
@@ -122,23 +129,29 @@ class Restorer:
     async def confirm(self, snapshot: Snapshot) -> None:
         """Raise RestoreFailed if the running service lacks some of the snapshot; or may, and can start earlier."""
         doubt = None if self._read_back is None else await self._read_back(snapshot)
-        if doubt is not None and (doubt.certain or self._can_start_before(snapshot)):
+        if doubt is not None and (doubt.certain or self._can_start_before(snapshot, doubt)):
             self._give_up(snapshot, doubt.why)
             raise RestoreFailed(doubt.why)
-        self.unconfirmed = "" if doubt is None else doubt.why
-        if doubt is not None:
-            log.warning(UNCONFIRMED, index=snapshot.index, why=doubt.why, hint=UNCONFIRMED_HINT)
+        taken_by = snapshot.manifest.version
+        skips_a_version = taken_by != self.version and self._failed_versions - {self.version, taken_by}
+        self.unconfirmed = doubt.why if doubt else TWO_VERSIONS_BACK if skips_a_version else ""
+        if self.unconfirmed:
+            log.warning(UNCONFIRMED, index=snapshot.index, why=self.unconfirmed, hint=UNCONFIRMED_HINT)
         self._all_failed = False
         if snapshot.slot >= self._failed_at:
             self._failure = ""
 
-    def _can_start_before(self, snapshot: Snapshot) -> bool:
-        begin = self._ordering.base.slot
-        earlier = any(begin <= other.slot < snapshot.slot for other in self._store.held)
+    def _can_start_before(self, snapshot: Snapshot, doubt: Doubt) -> bool:
+        """A new version may differ from the last on purpose. It need not understand what a still older one took."""
+        begin, taken_by = self._ordering.base.slot, snapshot.manifest.version
+        any_version = taken_by == self.version or doubt.lacking
+        usable = (other for other in self._store.held if any_version or other.manifest.version == taken_by)
+        earlier = any(begin <= other.slot < snapshot.slot for other in usable)
         return not begin or (earlier and not self._all_failed)
 
     def _give_up(self, snapshot: Snapshot, why: str) -> None:
         self._failure, self._failed_at = why, max(self._failed_at, snapshot.slot)
+        self._failed_versions.add(snapshot.manifest.version)
         self._store.doubt(snapshot)
 
     async def sessions(self, snapshot: Snapshot) -> SessionTable:

@@ -169,7 +169,7 @@ class Copy:
         self.checkpoints.version = version
         check = read_back.check if read_back else None
         self._restorer = Restorer(store, driver, ordering, transfer.obtain, check)
-        self._restorer.log_is_coming = transfer.log_is_coming
+        self._restorer.log_is_coming, self._restorer.version = transfer.log_is_coming, version
         if read_back is not None:
             reads.on_read = read_back.samples.note
             transfer.samples = self.checkpoints.samples = read_back.samples
