@@ -248,7 +248,8 @@ def test_a_run_keeps_to_its_way_to_replicate(before: str, now: str, hint: str, t
         directory.keep_to_files(directory.cluster(3, "sync", "paxos"), now)
 
 
-def test_a_service_loses_its_own_state_if_another_version_has_run_on_it_since_the_snapshot(tmp_path: Path) -> None:
+@pytest.mark.parametrize("keep_log", [False, True])
+def test_a_service_is_restored_if_another_version_has_run_since_the_snapshot(tmp_path: Path, keep_log: bool) -> None:
     """That one may have migrated it, and died before it was ready."""
     directory, one, two = RunDirectory(tmp_path), Version(["one"], {}), Version(["two"], {})
     cluster = directory.admit(directory.cluster(1, "sync", "raft"), one)
@@ -260,6 +261,6 @@ def test_a_service_loses_its_own_state_if_another_version_has_run_on_it_since_th
     own.mkdir()
     cluster = directory.admit(cluster, two)
     assert own.exists()
-    directory.admit(cluster, one)
+    directory.admit(cluster, one, keep_log=keep_log, contract=True)
     assert not own.exists()
     assert (tmp_path / "before-2" / "r1" / "app").exists()

@@ -10,6 +10,9 @@ from tests.storage.spoiling import BALLOT, IDENTITY, value
 
 from outlive.consensus.core import Persist
 from outlive.ops.version import Stopped, Version, most_alike, requests_at_stake, share_newest_snapshot
+from outlive.replica.difference import Difference
+from outlive.replica.misread import FILE_NAME, KeptMisread, Misread
+from outlive.replica.samples import ANSWER
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
 from outlive.types import ReplicaId
@@ -128,6 +131,9 @@ def test_all_get_the_newest_snapshot_and_keep_their_own(tmp_path: Path) -> None:
     for number, index in ((1, 2), (2, 4)):
         replicas.log(number, 5, 5)
         replicas.snapshot(number, index)
+    wrong = Misread("old", Difference("GET /", ANSWER, ""))
+    KeptMisread(tmp_path / "r2" / FILE_NAME, "old", ()).learn(wrong)
     share_newest_snapshot(replicas.all)
+    assert KeptMisread(tmp_path / "r1" / FILE_NAME, "new", ()).against("old") == wrong, "it was down then"
     held = (SnapshotStore(directory / "snapshots", IDENTITY.cluster).held for directory, _ in replicas.all)
     assert [[snapshot.index for snapshot in each] for each in held] == [[4, 2], [4]]

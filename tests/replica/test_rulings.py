@@ -343,7 +343,7 @@ async def test_a_command_that_fails_after_its_other_body_was_accepted_gets_a_new
     for view in views:
         view.disown(1, b"POST /", "the body")
     views[0].rulings.tell(Resume(1))
-    await until(lambda: all(view.ahead.known == 7 for view in views))
+    await until(lambda: all(view.ahead.known >= 7 for view in views))  # a note may be told twice
     for view in views:
         view.disown(1, b"POST /", "status 401, not 200", undone=True)
     await until(lambda: all(view.rulings.halting for view in views))

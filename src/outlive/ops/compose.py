@@ -30,11 +30,11 @@ from outlive.ops.mounts import enter_mounts
 from outlive.ops.procs import die_with_parent, never_wait_for_disk, weigh_session
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.protocols.fields import HttpLimits
+from outlive.replica import misread
 from outlive.replica.checkpoints import Schedule
 from outlive.replica.desk import AnswerDesk, World
 from outlive.replica.drivers import CommandDriver, DirectoryDriver, HttpDriver, StateDriver
 from outlive.replica.majority import DIRECTORY_NAME, MajorityOptions
-from outlive.replica.misread import KeptMisread
 from outlive.replica.place import Place
 from outlive.replica.processes import Processes, processes_of
 from outlive.replica.read_back import ReadBack
@@ -291,8 +291,8 @@ def saving(config: SidecarConfig) -> Saving | None:
     schedule = Schedule(ReplicaId(config.replica), config.snapshot.entries, config.snapshot.bytes)
     store = SnapshotStore(Path(config.data_dir) / "snapshots", config.cluster)
     stage = drill.stage(config, "read-back")  # one of its own, for a copy may restart during a drill
-    misread = KeptMisread(Path(config.data_dir) / "misread.json", config.version, config.snapshot.ignore)
-    read_back = None if stage is None else ReadBack(state, samples(config), stage, config.version, misread)
+    kept = misread.KeptMisread(Path(config.data_dir) / misread.FILE_NAME, config.version, config.snapshot.ignore)
+    read_back = None if stage is None else ReadBack(state, samples(config), stage, config.version, kept)
     return Saving(store, state, schedule, drill.stage(config, "drill"), read_back, config.version)
 
 

@@ -186,12 +186,19 @@ class RunDirectory:
         return msgspec.structs.replace(cluster, files=files)
 
     def admit(
-        self, cluster: ClusterInfo, version: Version, *, keep_log: bool = False, ignored: Sequence[str] = ()
+        self,
+        cluster: ClusterInfo,
+        version: Version,
+        *,
+        keep_log: bool = False,
+        ignored: Sequence[str] = (),
+        contract: bool = False,
     ) -> ClusterInfo:
         """The cluster, with this version of the service on record from now on.
 
         Raises IdentityRefused if requests that another one answered may have to be executed again, unless the user says
-        by `keep_log` that this makes no difference. `ignored` are places in which snapshots may differ.
+        by `keep_log` that this makes no difference. `ignored` are places in which snapshots may differ. A `contract`
+        service keeps its own state.
         """
         if cluster.versions[:1] == [version]:
             return cluster
@@ -200,7 +207,7 @@ class RunDirectory:
             self._refuse_if_unmigrated(cluster, version)
             self._close_log(cluster, ignored)
         elif cluster.versions and not cluster.files:
-            share_newest_snapshot(self._stopped(cluster))
+            self._keep_log(cluster, contract=contract)
         for home in self.path.glob("r[0-9]*"):
             drop_place(home, self.project)
         cluster = msgspec.structs.replace(cluster, versions=[version], may_have_migrated=False)
@@ -240,11 +247,22 @@ class RunDirectory:
             )
 
     def _earlier_version(self, cluster: ClusterInfo) -> str | None:
-        """Return the version that took the newest snapshot, if that is not the one that ran last."""
+        """Return the version that took the newest snapshot, if that is not the one that ran last.
+
+        That one may have migrated the state since, even if it never came up.
+        """
         snapshots = (replica.snapshot() for replica in self._stopped(cluster))
         newest = max(filter(None, snapshots), key=lambda snapshot: snapshot.slot, default=None)
         taken_by = newest.manifest.version if newest else ""
         return None if taken_by in ("", cluster.versions[0].digest) else taken_by
+
+    def _keep_log(self, cluster: ClusterInfo, *, contract: bool) -> None:
+        """Have all copies of another version begin with the same state."""
+        replicas = self._stopped(cluster)
+        if contract and self._earlier_version(cluster) is not None:
+            self.kept = self._copy_logs(cluster, replicas)
+            _move_own_state(replicas, self.kept)
+        share_newest_snapshot(replicas)
 
     def _close_log(self, cluster: ClusterInfo, ignored: Sequence[str]) -> None:
         """Leave only snapshots of what another version was asked; all as it was is kept beside them."""
@@ -252,13 +270,7 @@ class RunDirectory:
         if all(replica.snapshot() for replica in replicas):
             self.kept = self._copy_logs(cluster, replicas)
             source, parted = most_alike(replicas, ignored)
-            if self._earlier_version(cluster) is not None:  # the last one may have migrated, even if it never came up
-                parted = replicas
-            for home in (replica.directory.parent for replica in parted):
-                # A `contract` service would be believed, and never be given the snapshot.
-                for own in filter(Path.exists, (home / "app", home / "place")):
-                    own.rename(self.kept / home.name / own.name)
-                fsync_path(home)
+            _move_own_state(replicas if self._earlier_version(cluster) else parted, self.kept)
             for replica in replicas:
                 if replica != source:
                     replica.take_snapshot_of(source)
@@ -278,7 +290,7 @@ class RunDirectory:
         """Return a new data directory with the same logs."""
         to = next(path for number in itertools.count(1) if not (path := self.path / f"before-{number}").exists())
         try:
-            for replica in replicas:
+            for replica in (replica for replica in replicas if replica.directory.exists()):
                 shutil.copytree(replica.directory, to / replica.directory.relative_to(self.path))
             left_at = max(replica.last_request() for replica in replicas)
             RunDirectory(to).remember(msgspec.structs.replace(cluster, left_at=left_at))
@@ -353,6 +365,14 @@ class RunDirectory:
         for name in names:
             for left in self.path.glob(f"r[0-9]*/{name}"):
                 remove_tree(left)
+
+
+def _move_own_state(replicas: Sequence[Stopped], kept: Path) -> None:
+    """Have these copies restored. A `contract` service would be believed, and never be given the snapshot."""
+    for home in (replica.directory.parent for replica in replicas if replica.directory.exists()):
+        for own in filter(Path.exists, (home / "app", home / "place")):
+            own.rename(kept / home.name / own.name)
+        fsync_path(home)
 
 
 def is_run_directory(path: Path) -> bool:

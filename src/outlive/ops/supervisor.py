@@ -86,7 +86,11 @@ class Supervisor:
         else:
             # By files, nothing that was answered is executed again.
             self._cluster = directory.admit(
-                cluster, version, keep_log=keep_log or bool(run.files), ignored=run.snapshot.ignore
+                cluster,
+                version,
+                keep_log=keep_log or bool(run.files),
+                ignored=run.snapshot.ignore,
+                contract=run.state == "contract",
             )
         if run.files and not cluster.versions:
             display.note(f"a new cluster begins with a copy of {run.files}, and keeps its data in {directory.path}")

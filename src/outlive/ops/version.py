@@ -22,6 +22,7 @@ import msgspec
 from outlive.consensus.core import Persist
 from outlive.durable import empty_directory, fsync_path, remove_tree
 from outlive.errors import StorageBroken
+from outlive.replica import misread
 from outlive.replica.difference import first_difference
 from outlive.replica.place import Place
 from outlive.storage import Identity
@@ -161,18 +162,20 @@ def drop_place(home: Path, old_project: Path) -> None:
 def share_newest_snapshot(replicas: Sequence[Stopped]) -> None:
     """Have another version execute the same part of the log at all replicas. Raises StorageBroken.
 
-    It may answer alike and store something else. Each copy would then hold another mix of old and new.
+    It may answer alike and store something else. Each copy would then hold another mix of old and new. All have to
+    doubt the same snapshots too, also one that was down when a drill failed.
     """
     held = {replica: snapshot for replica in replicas if (snapshot := replica.snapshot())}
     newest = max(held.values(), key=lambda snapshot: snapshot.slot, default=None)
-    for replica in replicas:
-        is_behind = newest and (replica not in held or held[replica].slot < newest.slot)
-        if newest and is_behind and (replica.directory / MARKER_NAME).exists():
-            try:
+    present = [replica for replica in replicas if (replica.directory / MARKER_NAME).exists()]
+    try:
+        misread.merge([replica.directory / misread.FILE_NAME for replica in present])
+        for replica in present:
+            if newest and (replica not in held or held[replica].slot < newest.slot):
                 replica.add_snapshot(newest)
-            except OSError as error:
-                what = f"a snapshot can't be copied: {error.strerror} - {replica.directory}"
-                raise StorageBroken(what, "make room, and start again") from error
+    except OSError as error:
+        what = f"the replicas can't be given the same snapshot: {error.strerror} - {error.filename}"
+        raise StorageBroken(what, "make room, and start again") from error
 
 
 def most_alike(replicas: Sequence[Stopped], ignored: Sequence[str]) -> tuple[Stopped, list[Stopped]]:

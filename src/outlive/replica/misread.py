@@ -7,7 +7,6 @@ operator ignores that read. A version that mends the export can't tell what the 
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -20,6 +19,7 @@ from outlive.replica.samples import ANSWER, KEY_ORDER
 
 log = structlog.get_logger(room="replica")
 
+FILE_NAME = "misread.json"
 VERSIONS_MAX = 16
 
 
@@ -37,13 +37,7 @@ class KeptMisread:
         self._version = version
         self._file = file
         self._ignored = ignored
-        self._by_version: dict[str, Misread] = {}
-        try:
-            with contextlib.suppress(FileNotFoundError):
-                kept = msgspec.json.decode(file.read_bytes(), type=list[Misread])
-                self._by_version = {one.version: one for one in kept if self._counts(one)}
-        except (OSError, msgspec.MsgspecError) as error:
-            log.warning("can't be read", file=str(file), why=str(error))  # peers have it too
+        self._by_version = {one.version: one for one in _read(file) if self._counts(one)}
 
     @property
     def found(self) -> Misread | None:
@@ -66,3 +60,20 @@ class KeptMisread:
     def _counts(self, misread: Misread) -> bool:
         """A missing answer may be a killed service."""
         return misread.read.at in (ANSWER, KEY_ORDER) and not any(map(misread.read.is_within, self._ignored))
+
+
+def merge(files: Sequence[Path]) -> None:
+    """Have stopped replicas know all that any of them does. Raises OSError."""
+    known = {one.version: one for file in files for one in _read(file)}
+    for file in files if known else ():
+        replace_file(file, msgspec.json.encode([*known.values()]))
+
+
+def _read(file: Path) -> list[Misread]:
+    try:
+        return msgspec.json.decode(file.read_bytes(), type=list[Misread])
+    except FileNotFoundError:
+        return []
+    except (OSError, msgspec.MsgspecError) as error:
+        log.warning("can't be read", file=str(file), why=str(error))  # peers have it too
+        return []
