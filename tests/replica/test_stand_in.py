@@ -204,15 +204,16 @@ async def test_an_answer_shows_state_that_both_snapshots_leave_out(
     assert ("a start from a snapshot changes POST /, its answer" in report.why) == (result == "failed")
 
 
+@pytest.mark.parametrize("status", [500, 502])
 @pytest.mark.parametrize(("times", "result"), [(1, "passed"), (9, "failed")])
 async def test_a_write_that_keeps_failing_counts_though_the_states_are_equal(
-    drilled: Drilled, times: int, result: str
+    drilled: Drilled, status: int, times: int, result: str
 ) -> None:
     """It needs what the snapshot has left out."""
     failures = iter(range(times))
 
     async def fail_at_10(request: Request, writer: asyncio.StreamWriter) -> None:
-        drilled.service.status = 500 if request.body == b"10" and next(failures, None) is not None else 200
+        drilled.service.status = status if request.body == b"10" and next(failures, None) is not None else 200
         await drilled.service.serve(request, writer)
 
     drilled.service.answer = fail_at_10

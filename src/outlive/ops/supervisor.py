@@ -79,31 +79,11 @@ class Supervisor:
         layout.refuse_unreached_files(run, self._project, may_mount=may_mount())
         draft = directory.project.with_suffix(".new")  # a run that is refused leaves the files of the one before
         version = Version(run.command, self._project.copy(draft))
-        if self._project.whole and cluster.versions:
-            if cluster.versions[0].files != version.files:
-                display.note(f"{cluster.versions[0].change_to(version)}: {NOT_TAKEN}")
-            self._cluster = cluster
-        else:
-            # By files, nothing that was answered is executed again.
-            self._cluster = directory.admit(
-                cluster,
-                version,
-                keep_log=keep_log or bool(run.files),
-                ignored=run.snapshot.ignore,
-                contract=run.state == "contract",
-            )
-        if run.files and not cluster.versions:
-            display.note(f"a new cluster begins with a copy of {run.files}, and keeps its data in {directory.path}")
-        if cluster.left_at is not None:
-            display.note(f"this data was left at a deploy, and lacks later writes in {directory.path.parent}")
-        if directory.kept is not None:
-            display.note(f"another version goes on; the one before can be run with --data-dir {directory.kept}")
+        self._run, self._directory, self._display = run, directory, display
+        self._cluster = self._admit(cluster, version, keep_log=keep_log)
         remove_tree(directory.project)
         draft.rename(directory.project)
         self._shared_port = ports.reserve(plan.front)
-        self._run = run
-        self._directory = directory
-        self._display = display
         self._front = plan.front
         self.configs = {f"r{c.replica}": c for c in sidecar_configs(run, plan, self._cluster, directory, self._project)}
         self.children = {name: self._child(name, config) for name, config in self.configs.items()}
@@ -121,6 +101,24 @@ class Supervisor:
         self._clients: Waiting
         self._stop = asyncio.Event()
         self._stop_now = asyncio.Event()
+
+    def _admit(self, cluster: ClusterInfo, version: Version, *, keep_log: bool) -> ClusterInfo:
+        """Return the cluster with this version on record, and tell the user which data it goes on with."""
+        run, directory, note = self._run, self._directory, self._display.note
+        if run.files and not cluster.versions:
+            note(f"a new cluster begins with a copy of {run.files}, and keeps its data in {directory.path}")
+        if self._project.whole and cluster.versions:
+            if cluster.versions[0].files != version.files:
+                note(f"{cluster.versions[0].change_to(version)}: {NOT_TAKEN}")
+            return cluster
+        keep_log |= bool(run.files)  # by files, nothing that was answered is executed again
+        ignored, contract = run.snapshot.ignore, run.state == "contract"
+        cluster = directory.admit(cluster, version, keep_log=keep_log, ignored=ignored, contract=contract)
+        if cluster.left_at is not None:
+            note(f"this data was left at a deploy, and lacks later writes in {directory.path.parent}")
+        if directory.kept is not None:
+            note(f"another version goes on; the one before can be run with --data-dir {directory.kept}")
+        return cluster
 
     async def run(self) -> int:
         """Run until stopped; returns the exit code."""

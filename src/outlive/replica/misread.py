@@ -46,7 +46,7 @@ class KeptMisread:
 
     def against(self, version: str) -> Misread | None:
         """Return why the version that runs can't rely on a snapshot that was taken by `version`."""
-        return self.found or self._by_version.get(version)
+        return self._by_version.get(version) or self.found
 
     def learn(self, misread: Misread) -> None:
         """Keep one that was found here or at a peer, if it counts. Another version's snapshot may be migrated."""

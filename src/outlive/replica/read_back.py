@@ -47,7 +47,8 @@ class ReadBack(NamedTuple):
             report = DrillReport("passed") if same else await _compare(self.driver, self.stage, snapshot)
         except (OutliveError, OSError) as error:
             return Doubt(f"its state can't be read back: {error}", certain=False)
-        lacking = self.misread.against(snapshot.manifest.version) is not None
+        known = self.misread.against(snapshot.manifest.version)
+        lacking = known is not None and known.version == snapshot.manifest.version
         if report.result != "passed":
             may_migrate = snapshot.manifest.version != self.version
             return Doubt(report.why, report.difference is not None and not may_migrate, lacking)

@@ -288,7 +288,7 @@ async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequ
         return not_taken_back(lost)
     misread = await _misread(stand_in, lambda: stand_in.carry_on(start))
     living = SessionTable.load(end.sessions()).outcomes()
-    there, left_out = await _replayed(stand_in, start, end, log, _failed(living))
+    there, left_out = await _replayed(stand_in, start, end, log, living)
     parted = stand_in.between(there, end)
     if not parted:
         misread = misread or stand_in.misanswered(living, log)
@@ -311,19 +311,21 @@ async def _misread(stand_in: StandIn, again: Callable[[], Awaitable[Snapshot]]) 
 
 
 async def _replayed(
-    stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered], failed_there: frozenset[Index]
+    stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered], living: Mapping[Index, Outcome]
 ) -> tuple[Snapshot, frozenset[Index]]:
     """Return the state that the log leads to, and which commands had to be left out for it.
 
     A command may fail for a moment, at living copies or here. A living copy is rebuilt then, and so is the stand-in:
     otherwise one locked file would stop all writes. Raises Misbehaviour if there is no end of that.
     """
+    failed_there, succeeded = _failed(living), {index for index, outcome in living.items() if outcome.status < 400}
     left_out = failed_here = frozenset[Index]()
     for _ in range(REPLAYS_MAX):
         state = await stand_in.carry_on(start, log, end, left_out)
         failed = _failed(stand_in.outcomes)
+        broke_off = {index for index, outcome in stand_in.outcomes.items() if outcome.status == 502} & succeeded
         made_good = failed_there - failed - left_out
-        failed_before, failed_here = failed_here, failed - failed_there
+        failed_before, failed_here = failed_here, (failed - failed_there) | broke_off
         if failed_here <= failed_before and not (made_good and stand_in.between(state, end)):
             return state, left_out
         left_out |= made_good
