@@ -255,3 +255,20 @@ async def test_the_answer_of_a_contract_service_survives_a_kill_right_after_it(t
     killed = three.views.pop(ONE)
     assert three.start(ONE, first_life=False).agreement.recalled == 1
     killed.close()
+
+
+@pytest.mark.parametrize(("status", "wrong_at"), [(500, 0), (201, 1), (None, 1)])
+async def test_a_service_that_keeps_its_state_is_in_doubt_until_it_fails_a_failed_command_again(
+    tmp_path: Path, status: int | None, wrong_at: int
+) -> None:
+    """Without a status its sidecar is killed before it hears one."""
+    three = Three(tmp_path, 1)
+    late = three.views[THREE]
+    late.agreement.keeps_each_answer = True
+    for me in (ONE, TWO):
+        three.answer(me, 1, status=500)
+    await until(lambda: late.agreement.agreed == 1)
+    late.before_sending(1)
+    if status is not None:
+        three.answer(THREE, 1, status=status)
+    assert three.start(THREE, first_life=False).wrong_at == wrong_at

@@ -42,6 +42,7 @@ from outlive.replica.answers import (
     SAID_503,
     UNKNOWN,
     Ledger,
+    any_server_error,
     excused,
     first_wrongly_executed,
     is_made_good,
@@ -225,6 +226,11 @@ class Agreement:
     def is_agreed_failure(self, index: Index) -> bool:
         """Say whether a majority has refused a command, or failed at it."""
         return index <= self.agreed and surely_failed(self._ledger.get(index))
+
+    def may_be_made_good(self, index: Index) -> bool:
+        """Say whether the answer on record is a 5xx, which a copy that is given the command now may not repeat."""
+        answer = self._ledger.get(index)
+        return surely_failed(answer) and any_server_error(answer)
 
     def said_503(self, index: Index) -> bool:
         """Say whether it is known that the answer to a command was 503."""

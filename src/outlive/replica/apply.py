@@ -345,6 +345,7 @@ class Applier:
         self._sent_ids.add(command.request_id)
         self._sent_time_ms = max(self._sent_time_ms, self.time_ms, command.time_ms)
         self.executions += 1
+        self.majority.before_sending(index)
         generation = self._generation
         if self.majority.rulings.is_suspect(index):
             self._lane.renew()  # or its failure could be that of the connection

@@ -139,7 +139,7 @@ class Majority:
         self._open: deque[Answered] = deque()
         """This copy's answers that are not agreed yet."""
         self._wrong = directory / "wrong"
-        self._wrong_at = self._wrong_kept = 0
+        self._wrong_at = self._wrong_kept = self._on_trial = 0
         with contextlib.suppress(FileNotFoundError, ValueError):
             self._wrong_at = self._wrong_kept = int(self._wrong.read_text())
         self._loop = asyncio.get_running_loop()
@@ -175,6 +175,15 @@ class Majority:
         for retrial in self.rulings.retrials.values():
             retrial.restart(index)
 
+    def before_sending(self, index: Index) -> None:
+        """Have a service that keeps its own state count as differing while it gets a command that had failed.
+
+        It may store that now, and be ended before its answer is heard. Its last index would not tell.
+        """
+        if self.agreement.keeps_each_answer and not self._wrong_at and self.agreement.may_be_made_good(index):
+            self._on_trial = index
+            self.differs_since(index)
+
     def record(self, index: Index, command: Command, outcome: Outcome, answer: bytes, *, more: bool) -> None:
         """Take this copy's answer at the next index, and its digest; `more` commands follow at once."""
         while self._open and self._open[0].at <= self.agreement.agreed:
@@ -194,6 +203,8 @@ class Majority:
             self._doubted.append((index, what))
             log.warning("a request that fails now may have succeeded before", what=what)
         self.agreement.record(index, answer, more=more)
+        if index == self._on_trial == self._wrong_at and not self.agreement.differs:
+            self.differs_no_more()
 
     @property
     def may_be_lost(self) -> str:
