@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import http.client
 import io
 import json
@@ -116,7 +117,7 @@ async def test_a_drill_by_a_process_of_its_own(tmp_path: Path) -> None:
     found = await drill.perform(living, given(living))
     assert found == DrillReport("parted", difference=Difference("/3/text", "", INCOMPLETE))
     assert all(file.exists() for file in own), "the living copy works there"
-    assert family() == []
+    assert family() == {}
 
 
 async def test_a_database_that_lives_on_is_equal_to_one_that_was_put_back(tmp_path: Path) -> None:
@@ -173,15 +174,19 @@ def standing(process: psutil.Process) -> tuple[int, str, str]:
     return process.nice(), (place / "oom_score_adj").read_text().strip(), weight
 
 
-def family() -> list[psutil.Process]:
-    """Return the living processes below this one; earlier tests may have left dead ones."""
-    below = psutil.Process().children(recursive=True)
-    return [process for process in below if process.status() != psutil.STATUS_ZOMBIE]
+def family() -> dict[psutil.Process, str]:
+    """Return the living processes below this one, and their names; earlier tests may have left dead ones."""
+    living = {}
+    for process in psutil.Process().children(recursive=True):
+        with contextlib.suppress(psutil.NoSuchProcess):  # the `cp` that makes the service's place ends at once
+            if process.status() != psutil.STATUS_ZOMBIE:
+                living[process] = process.name()
+    return living
 
 
 def asleep() -> list[psutil.Process]:
     """Return the service of the drill."""
-    return [one for one in family() if one.name() == "sleep"]
+    return [process for process, name in family().items() if name == "sleep"]
 
 
 async def test_a_drill_that_is_killed_has_found_nothing(tmp_path: Path) -> None:
