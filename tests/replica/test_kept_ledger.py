@@ -207,3 +207,14 @@ def test_a_rescue_keeps_the_answers_to_what_was_voted_for(file: Path, voted: byt
     first.settle(4)
     cut_file(file, KIND, 0, [bytes([letter]) * 16 for letter in voted])
     assert opened(file).last == last
+
+
+def test_a_rescue_says_that_it_drops_a_damaged_file(file: Path) -> None:
+    first = opened(file, first_life=True)
+    first.put(1, digests(1, 2, 3))
+    first.settle(3)
+    file.write_bytes(file.read_bytes()[:-1] + b"x")
+    with capture_logs() as said:
+        cut_file(file, KIND, 3, ())
+    assert not file.exists()
+    assert [line["why"].startswith("damaged") for line in said] == [True]

@@ -28,7 +28,15 @@ import msgspec
 
 from outlive.durable import fsync_path, remove_tree, replace_file
 from outlive.errors import Broken, IdentityRefused, Misuse, NetworkRefused, StorageBroken
-from outlive.ops.version import Stopped, Version, drop_place, most_alike, requests_at_stake, share_newest_snapshot
+from outlive.ops.version import (
+    Stopped,
+    Version,
+    drop_place,
+    most_alike,
+    newest_snapshot,
+    requests_at_stake,
+    share_newest_snapshot,
+)
 from outlive.storage import Identity
 from outlive.storage.identity import STORE_NAME
 from outlive.storage.room import drop_ballast
@@ -251,8 +259,7 @@ class RunDirectory:
 
         That one may have migrated the state since, even if it never came up.
         """
-        snapshots = (replica.snapshot() for replica in self._stopped(cluster))
-        newest = max(filter(None, snapshots), key=lambda snapshot: snapshot.slot, default=None)
+        newest = newest_snapshot(self._stopped(cluster))
         taken_by = newest.manifest.version if newest else ""
         return None if taken_by in ("", cluster.versions[0].digest) else taken_by
 

@@ -159,19 +159,24 @@ def drop_place(home: Path, old_project: Path) -> None:
     remove_tree(home / "place")
 
 
+def newest_snapshot(replicas: Sequence[Stopped]) -> Snapshot | None:
+    """Return the newest that any of them can read."""
+    snapshots = (replica.snapshot() for replica in replicas)
+    return max(filter(None, snapshots), key=lambda snapshot: snapshot.slot, default=None)
+
+
 def share_newest_snapshot(replicas: Sequence[Stopped]) -> None:
     """Have another version execute the same part of the log at all replicas. Raises StorageBroken.
 
     It may answer alike and store something else. Each copy would then hold another mix of old and new. All have to
     doubt the same snapshots too, also one that was down when a drill failed.
     """
-    held = {replica: snapshot for replica in replicas if (snapshot := replica.snapshot())}
-    newest = max(held.values(), key=lambda snapshot: snapshot.slot, default=None)
+    newest = newest_snapshot(replicas)
     present = [replica for replica in replicas if (replica.directory / MARKER_NAME).exists()]
     try:
         misread.merge([replica.directory / misread.FILE_NAME for replica in present])
         for replica in present:
-            if newest and (replica not in held or held[replica].slot < newest.slot):
+            if newest and ((own := replica.snapshot()) is None or own.slot < newest.slot):
                 replica.add_snapshot(newest)
     except OSError as error:
         what = f"the replicas can't be given the same snapshot: {error.strerror} - {error.filename}"

@@ -201,8 +201,11 @@ class KeptLedger(Ledger):
 def cut_file(path: Path, kind: bytes, chosen: Index, voted: Iterable[bytes]) -> None:
     """Leave only agreed answers to the commands of a rescued replica in its file; none, if that is damaged."""
     path.with_suffix(_OUTVOTED).unlink(missing_ok=True)
-    with contextlib.suppress(StorageBroken):
+    try:
         ledger = KeptLedger(path, kind, first_life=False)
+    except StorageBroken as error:
+        log.warning("all answers are dropped: a request that had failed may be executed now", why=error.what)
+    else:
         # One that is not agreed may be a failure of this copy alone.
         last = min(ledger.last_answer_to(voted, chosen), ledger.agreed_at_start)
         if ledger.first <= last:

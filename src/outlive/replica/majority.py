@@ -139,7 +139,9 @@ class Majority:
         self._open: deque[Answered] = deque()
         """This copy's answers that are not agreed yet."""
         self._wrong = directory / "wrong"
-        self._wrong_at = self._wrong_kept = self._on_trial = 0
+        self._wrong_at = self._wrong_kept = 0
+        self._marked_at: Index = 0
+        """The last command for which `before_sending` has set `wrong_at`."""
         with contextlib.suppress(FileNotFoundError, ValueError):
             self._wrong_at = self._wrong_kept = int(self._wrong.read_text())
         self._loop = asyncio.get_running_loop()
@@ -181,7 +183,7 @@ class Majority:
         It may store that now, and be ended before its answer is heard. Its last index would not tell.
         """
         if self.agreement.keeps_each_answer and not self._wrong_at and self.agreement.may_be_made_good(index):
-            self._on_trial = index
+            self._marked_at = index
             self.differs_since(index)
 
     def record(self, index: Index, command: Command, outcome: Outcome, answer: bytes, *, more: bool) -> None:
@@ -203,7 +205,7 @@ class Majority:
             self._doubted.append((index, what))
             log.warning("a request that fails now may have succeeded before", what=what)
         self.agreement.record(index, answer, more=more)
-        if index == self._on_trial == self._wrong_at and not self.agreement.differs:
+        if index == self._marked_at == self._wrong_at and not self.agreement.differs:
             self.differs_no_more()
 
     @property

@@ -55,8 +55,8 @@ class ReadBack(NamedTuple):
         if read := await asyncio.to_thread(self.samples.differing, snapshot):
             report = not_taken_back(read)
         report = self.review(report, snapshot)
-        certain = False  # a read may only tell the date
-        return None if report.result == "passed" else Doubt(report.why, certain, lacking)
+        # Never certain: a read may only tell the date.
+        return None if report.result == "passed" else Doubt(report.why, certain=False, lacking=lacking)
 
     def review(self, report: DrillReport, snapshot: Snapshot) -> DrillReport:
         """Remember a wrong read that a report on `snapshot` names. Nothing passes while there is one."""
