@@ -161,7 +161,8 @@ def test_sidecar_settings_of_a_run(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         home = tmp_path / f"r{config.replica}"
         seen = HOME if shown else home
         script = f"{seen}/place/app.py"
-        assert config.app.command == ["app", f"--listen=:{each.app}", script, f"--files={seen}/app", "{other}"]
+        assert config.app.command == ["app", "--listen=:{port}", script, f"--files={seen}/app", "{other}"]
+        assert config.app.address == f"127.0.0.1:{each.app}"
         assert (config.data_dir, config.app.home) == (str(home / "data"), str(home) if shown else None)
         assert (config.app.state_dir, config.app.place) == (str(seen / "app"), str(seen / "place"))
         assert config.app.template == str(tmp_path / "project")

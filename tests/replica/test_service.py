@@ -234,6 +234,7 @@ async def test_a_crash_loop_slows_down_and_a_long_life_is_forgiven(
         (UNREADY, "GET /ready is answered with 503, 2 s after its start", "see what it waits for"),
         ("raise SystemExit(7)", "it ended with exit code 7", "its last lines"),
         ("import os; os.abort()", "it was ended by SIGABRT", "its last lines"),
+        ("import os; os.kill(os.getpid(), 40)", "it was ended by signal 40", "its last lines"),
     ],
 )
 async def test_a_child_that_does_not_come_up_is_named_and_started_again(

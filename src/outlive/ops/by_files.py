@@ -23,7 +23,7 @@ from outlive.intercept.connection import Respond
 from outlive.ops import compose
 from outlive.ops.hatch import Hatch
 from outlive.ops.progress import Work, work_of
-from outlive.ops.project import own_words
+from outlive.ops.project import own_words, with_port
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.protocols.problems import problem
 from outlive.protocols.requests import Request
@@ -69,9 +69,11 @@ class ByFiles:
         self._leaving = Leaving(MeshChannel(mesh, Channel.LEAVING))
         mesh.subscribe(Channel.LEAVING, self._leaving.on_message)
         self._reach = Reach(lambda: copy.mirror.reign, copy.welcome)
-        port, home, root = places.address[1], Path(files.work).parent, Path(files.project).absolute()
+        address, home, root = config.app.address, Path(files.work).parent, Path(files.project).absolute()
         place = files.shown or config.app.place or str(root)
-        self._hatch = Hatch(data_dir, copy.errands, lambda words: own_words(words, port, home, root, place))
+        self._hatch = Hatch(
+            data_dir, copy.errands, lambda words: with_port(own_words(words, home, root, place), address)
+        )
         # A client takes two descriptors, and two peers may bring as many. A quarter is left for the files.
         clients = min(config.http.connections_max, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 8)
         self._front, self._peer_front = FilesFront(copy.client_door, clients), FilesFront(copy.peer_door, 2 * clients)

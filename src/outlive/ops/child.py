@@ -25,7 +25,7 @@ from outlive.config import child_environment
 from outlive.errors import IdentityRefused, Misuse
 from outlive.ops.output import LastWords, LineSplitter, LogFile
 from outlive.ops.view import Display
-from outlive.replica.processes import processes_of
+from outlive.replica.processes import processes_of, signal_name
 
 FINAL_CODES = {Misuse.exit_code: "it refused its settings", IdentityRefused.exit_code: "it was refused its identity"}
 LAST_WORDS_SECONDS_MAX = 1.0
@@ -171,7 +171,7 @@ class Child:
 def _end(code: int | None) -> str:
     if code is None:
         return "never started"
-    return signal.Signals(-code).name if code < 0 else f"exit {code}"
+    return signal_name(-code) if code < 0 else f"exit {code}"
 
 
 def _descendants(pid: int) -> list[psutil.Process]:

@@ -28,6 +28,7 @@ from outlive.intercept.server import HttpServer, ServerOptions
 from outlive.ops import drill
 from outlive.ops.mounts import enter_mounts
 from outlive.ops.procs import die_with_parent, never_wait_for_disk, weigh_session
+from outlive.ops.project import with_port
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.protocols.fields import HttpLimits
 from outlive.replica import misread
@@ -124,7 +125,7 @@ def service(config: SidecarConfig, *, presumed_fresh: bool, processes: Processes
         enter_mounts(config)
 
     return ChildService(
-        app.command,
+        with_port(app.command, app.address),
         child_environment(agreed_environment(config) | dict(app.env)),
         app.address,
         before_exec,
@@ -158,7 +159,8 @@ def driver(config: SidecarConfig) -> StateDriver | None:
         if app.command is None:
             processes.kill()  # hooks of an earlier sidecar; where we start the service, that ends them
         directory, enter = place(config).directory, functools.partial(enter_mounts, config)
-        return CommandDriver(snapshot.capture, snapshot.restore, environment, processes, directory, enter)
+        capture, restore = with_port(snapshot.capture, app.address), with_port(snapshot.restore, app.address)
+        return CommandDriver(capture, restore, environment, processes, directory, enter)
     return None
 
 

@@ -13,21 +13,32 @@ import re
 import signal
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import msgspec
 
 from outlive import limits
+from outlive.addresses import split_address
 from outlive.config import SidecarConfig
 from outlive.ops import ports
 from outlive.ops.mounts import HOME
 from outlive.ops.procs import die_with_parent, give_way
+from outlive.ops.project import with_port
 from outlive.replica.drill import Stage
+from outlive.replica.processes import signal_name
 from outlive.replica.stand_in import DrillReport
 from outlive.strict_toml import dump
 
 SETTINGS, REPORT = "stand-in.toml", "report.json"
+_BEFORE_A_PORT = "|".join(
+    (
+        r"(?:localhost|127\.0\.0\.1|0\.0\.0\.0|\[::1?\]|HOST\}?|(?<![\w.\]-])):",  # an address of this machine
+        r"(?:(?<![A-Za-z])(?:port|PORT)|Port|(?<![\w-])-p)[= \0]?",  # an option or a variable
+        r"(?:^|[ \0])(?!-)[^ \0]+[ \0]",  # a word that is no option, as in `http.server 3000`
+    )
+)
+"""What shows that a number is the service's port, in words joined by NUL. In `--max-items=3000` it is none."""
 
 
 def why_not(config: SidecarConfig) -> str:
@@ -77,7 +88,7 @@ async def perform(config: SidecarConfig, home: Path) -> DrillReport:
         if child.returncode is None:
             await _end(child)
     if code < 0:
-        name = signal.Signals(-code).name
+        name = signal_name(-code)
         raise ChildProcessError(f"its process was ended by {name}, as by `outlive kill`, or where memory runs out")
     if code:
         return DrillReport("failed", f"the process of the drill ended with exit code {code}")
@@ -101,36 +112,35 @@ def stand_in_config(config: SidecarConfig, home: Path) -> SidecarConfig:
     assert app.place is not None
     seen = HOME if app.home else home
     place, state_dir = str(seen / "place"), None if app.state_dir is None else str(seen / "app")
-    moved = _moving(config, free.app, {app.place: place, app.state_dir: state_dir})
+    address = f"{ports.HOST}:{free.app}"
+    moved = _moving(split_address(app.address)[1], {app.place: place, app.state_dir: state_dir})
+    variables = with_port(moved([f"{name}={value}" for name, value in app.env.items()]), address)
     return msgspec.structs.replace(
         config,
         data_dir=str(home),
         client=f"{ports.HOST}:{free.client}",  # where nobody listens: what it asks for in passing must not be ordered
         app=msgspec.structs.replace(
             app,
-            address=f"{ports.HOST}:{free.app}",
-            command=[moved(word) for word in app.command or ()],
-            env={name: moved(value) for name, value in app.env.items()} | {"OUTLIVE_REPLICA": home.name},
+            address=address,
+            command=moved(app.command or ()),
+            env=dict(variable.split("=", 1) for variable in variables) | {"OUTLIVE_REPLICA": home.name},
             start_seconds=limits.DRILL_SILENCE_SECONDS_MAX,
             state_dir=state_dir,
             place=place,
             home=None if app.home is None else str(home),
         ),
-        snapshot=msgspec.structs.replace(
-            snapshot,
-            capture=[moved(word) for word in snapshot.capture],
-            restore=[moved(word) for word in snapshot.restore],
-        ),
+        snapshot=msgspec.structs.replace(snapshot, capture=moved(snapshot.capture), restore=moved(snapshot.restore)),
     )
 
 
-def _moving(config: SidecarConfig, port: int, places: dict[str | None, str | None]) -> Callable[[str], str]:
-    """Return what puts the port and the places of a stand-in where a text names those of the living copy."""
-    own = re.compile(rf"(?<!\d){config.app.address.rpartition(':')[2]}(?!\d)")
+def _moving(port: int, places: dict[str | None, str | None]) -> Callable[[Sequence[str]], list[str]]:
+    """Return what has words lead to a stand-in where they name the `port` or the places of the living copy."""
+    own = re.compile(rf"({_BEFORE_A_PORT}){port}(?![\w.-])")
 
-    def moved(text: str) -> str:
+    def moved(words: Sequence[str]) -> list[str]:
+        text = "\0".join(words)
         for old, new in places.items():
             text = text if old is None or new is None else text.replace(old, new)
-        return own.sub(str(port), text)
+        return own.sub(r"\1{port}", text).split("\0") if words else []
 
     return moved

@@ -54,14 +54,14 @@ class Layout(NamedTuple):
             return str(self.root)
         return str(self.seen / (WORK if self.whole else "place"))
 
-    def words(self, words: list[str], port: int) -> list[str]:
-        """Return a command line with this replica's port and directories."""
-        return own_words(words, port, self.seen, self.root, self.place)
+    def words(self, words: list[str]) -> list[str]:
+        """Return a command line with this replica's directories."""
+        return own_words(words, self.seen, self.root, self.place)
 
 
 def sidecar_config(run: RunConfig, layout: Layout, app_port: int, gate: str, **identity: Any) -> SidecarConfig:
     """Return the settings of one sidecar. `identity` has those that say who it is, and where it listens."""
-    capture, restore = (layout.words(words, app_port) for words in (run.snapshot.capture, run.snapshot.restore))
+    capture, restore = layout.words(run.snapshot.capture), layout.words(run.snapshot.restore)
     return SidecarConfig(
         data_dir=str(layout.home / "data"),
         files=_files_config(run, layout, gate),
@@ -76,7 +76,7 @@ def _app_config(run: RunConfig, layout: Layout, port: int) -> AppConfig:
     copied = layout.project is not None and not layout.whole
     return AppConfig(
         address=f"{HOST}:{port}",
-        command=layout.words(run.command, port),
+        command=layout.words(run.command),
         env=layout.project.variables(child_environment({}), layout.place, run.command[0]) if layout.project else {},
         ready=run.ready,
         start_seconds=run.start_seconds,

@@ -27,6 +27,7 @@ from typing import NamedTuple
 
 from outlive import limits
 from outlive.config import PROJECT_FILE
+from outlive.addresses import split_address
 from outlive.durable import below, remove_tree
 from outlive.errors import Misuse, StorageBroken
 from outlive.ops.rundir import is_run_directory
@@ -264,10 +265,15 @@ def _without_link(path: str, root: Path) -> str:
     return path if rest is None else f"{root}{rest}"
 
 
-def own_words(words: Iterable[str], port: int, home: Path, root: Path, place: str) -> list[str]:
-    """Words of a command line as one replica has to take them: with its own port, directories and project."""
-    own = {"{port}": str(port), "{dir}": str(home / "app"), "{files}": str(home / WORK)}
-    return [re.sub("{port}|{dir}|{files}", lambda found: own[found[0]], moved(word, root, place)) for word in words]
+def own_words(words: Iterable[str], home: Path, root: Path, place: str) -> list[str]:
+    """Words of a command line as one replica has to take them: with its own directories and project."""
+    own = {"{dir}": str(home / "app"), "{files}": str(home / WORK)}
+    return [re.sub("{dir}|{files}", lambda found: own[found[0]], moved(word, root, place)) for word in words]
+
+
+def with_port(words: Iterable[str], address: str) -> list[str]:
+    """Fill in `{port}`. That is done last, since the stand-in of a drill runs the same words with another port."""
+    return [word.replace("{port}", str(split_address(address)[1])) for word in words]
 
 
 def _shown(name: str) -> str:

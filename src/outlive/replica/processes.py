@@ -252,6 +252,11 @@ def _of_threads(pid: int, name: str) -> Iterator[bytes]:
                 yield Path(f"/proc/{pid}/task/{thread}/{name}").read_bytes()
 
 
+def signal_name(number: int) -> str:
+    """Return what a signal is called. Most real-time signals have only a number."""
+    return next((known.name for known in signal.Signals if known == number), f"signal {number}")
+
+
 def _stop(pid: int, stopped: list[int]) -> None:
     """Stop a process before its children are listed, so that none is born unseen."""
     with contextlib.suppress(ProcessLookupError):

@@ -40,7 +40,7 @@ from outlive.replica.listeners import (
     sockets_at,
 )
 from outlive.replica.place import Place
-from outlive.replica.processes import MARK, Processes
+from outlive.replica.processes import MARK, Processes, signal_name
 
 log = structlog.get_logger(room="replica")
 
@@ -346,7 +346,7 @@ class ChildService:
         assert self._process is not None
         code = self._process.returncode
         if code is not None:
-            how = f"was ended by {signal.Signals(-code).name}" if code < 0 else f"ended with exit code {code}"
+            how = f"was ended by {signal_name(-code)}" if code < 0 else f"ended with exit code {code}"
             return f"it {how}", "its last lines may say why" if code else "keep it in the foreground, as in a container"
         if elsewhere:
             why = f"it listens at {elsewhere}, not at {join_address(self._host, self._port)}"
