@@ -142,7 +142,7 @@ class AppConfig(Struct, frozen=True, forbid_unknown_fields=True):
     env: Annotated[dict[str, str], Meta(description="a table of strings")] = {}
     """Added to the sidecar's own environment, beside PORT and its kin."""
     ready: OptionalTarget = ""
-    """GET of it answers 2xx once the service is ready. Empty: it is once it listens."""
+    """GET of it answers 2xx once the service is ready. Empty: it is once it listens and, by requests, reacts."""
     start_seconds: Seconds = limits.SERVICE_START_SECONDS_MAX
     """Time from its start until it is ready."""
     pipeline: Pipeline = 1
@@ -289,7 +289,7 @@ class RunConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """What clients speak; anything but http needs `files`."""
     command: Words = []
     ready: OptionalTarget = ""
-    """GET of it answers 2xx once the service is ready. Empty: it is once it listens."""
+    """GET of it answers 2xx once the service is ready. Empty: it is once it listens and, by requests, reacts."""
     start_seconds: Seconds = limits.SERVICE_START_SECONDS_MAX
     """Time from the start of a service until it is ready."""
     pipeline: Pipeline = 1

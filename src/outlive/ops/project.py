@@ -26,8 +26,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from outlive import limits
-from outlive.config import PROJECT_FILE
 from outlive.addresses import split_address
+from outlive.config import PROJECT_FILE
 from outlive.durable import below, remove_tree
 from outlive.errors import Misuse, StorageBroken
 from outlive.ops.rundir import is_run_directory

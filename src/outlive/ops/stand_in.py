@@ -55,7 +55,7 @@ async def _carried_out(config: SidecarConfig, work: Path) -> DrillReport:
     if back := SnapshotStore(work / GIVEN_BACK, config.cluster).held:
         lost = stand_in.between(given[0], back[0])
         return not_taken_back(lost) if lost else DrillReport("passed")
-    end, start = given
+    end, start = given  # newest first
     return await carry_out(stand_in, start, end, copied_log(work))
 
 

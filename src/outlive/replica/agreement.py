@@ -7,10 +7,13 @@ only when the command is agreed and this copy gave the agreed answer: answers, r
     this copy gave another answer than the majority     `on_minority`: it has to leave service and be rebuilt
     no answer can reach a majority any more             `on_split`: the service is not deterministic
 
+A command that failed with a 5xx at most copies may succeed in a replay. Such a copy is wrong, but it first executes on
+to the end of what is agreed, without telling anybody. That finds all such commands, and one rebuild leaves them out.
+The table "A copy that differs" in ARCHITECTURE.md has the cases.
+
 An agreed answer never changes, unless an operator has its command set aside. For two majorities share a copy, and no
-copy tells two answers: when it is rebuilt and
-executes the same commands again, it is held to what it told before, as it is to what is agreed. One that executed a
-command and forgot the answer goes with the first that it hears.
+copy tells two answers: when it is rebuilt and executes the same commands again, it is held to what it told before, as
+it is to what is agreed. One that executed a command and forgot the answer goes with the first that it hears.
 
 Places in the order, each no later than the one above it but for `executed`, which may be anywhere:
 
@@ -139,7 +142,7 @@ class Agreement:
         self._refused_once: set[Index] = set()
         """Those that this copy has refused (4xx) instead. Once, that may be its own fault, so they are tried again."""
         self._scanning: tuple[WrongAnswer, Index] | None = None
-        """The first of them that the service has done, as it stands, and up to where others are looked for."""
+        """While a wrong copy executes on to find more to leave out: its first wrong answer, and where it stops."""
         self.drill_skips: frozenset[Index] = frozenset()
         """Commands that a drill does not execute: living copies may have left them out so."""
         self._differs_at: Index = 0

@@ -124,7 +124,7 @@ class Applier:
         self.holds = 0
         """Readers that must not see a write under way, and a last checkpoint. No command is taken meanwhile."""
         self.until: Index = FOR_EVER
-        """No command behind this one is taken: the service has to show that it outlives those before."""
+        """No command after this one is taken: the service has to show that it outlives those before."""
         self.stretch = 0
         """Grows with each stop and each new beginning: what was read off the service before may be another's now."""
         self._origin = Facts(NO_BASE, founders, 0, ORIGIN, True, 0)
@@ -313,7 +313,7 @@ class Applier:
         return Verdict(refusal_for(dead_letter), final=True, letter=dead_letter)
 
     def _may_follow(self, turn: Turn, verdict: Verdict) -> bool:
-        """Say whether a turn may go out behind others; what is not executed waits, so that indices stay in order."""
+        """Say whether a turn may follow those at the service. What is not executed waits, to keep indices in order."""
         command = turn.command
         ahead = self._sent[-1].end
         if self._lane.single_use or (ahead is not None and ahead.quiet):
@@ -358,7 +358,7 @@ class Applier:
             return
         if isinstance(answer, CallFailed):
             self._troubled = True
-            self._generation += 1  # what was sent behind it fails with it
+            self._generation += 1  # what was sent after it fails with it
             self._lane.reset()  # and what was called since its connection closed is not sent
             self.on_call_failed(answer)
         else:

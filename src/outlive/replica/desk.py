@@ -4,8 +4,8 @@ majority of the copies answered alike.
 A call that changes state becomes a `Command` and waits, by request id, until the delivery loop has applied it,
 whichever replica proposed it and however often. It is proposed again under the same id when the order has moved on
 without it, and when another leadership begins: the session table makes that harmless. What a client hears when its
-deadline comes (P6): 503 `not_proposed` if the command never left this replica, else 504 `outcome_unknown` with the
-request id. It hears so sooner where another replica can do better: see `_sweep`.
+deadline comes (promise P6 in README.md): 503 `not_proposed` if the command never left this replica, else 504
+`outcome_unknown` with the request id. It hears so sooner where another replica can do better: see `_sweep`.
 """
 
 from __future__ import annotations
@@ -456,7 +456,7 @@ class AnswerDesk:
             # Whoever bears a key gets the answer at once from another replica, while this one rebuilds its copy.
             elsewhere = waiter.taken and waiter.fingerprint and now - self._served_at > limits.UNPROPOSED_SECONDS_MAX
             waited_long = not waiter.taken and now - waiter.born_at > limits.UNPROPOSED_SECONDS_MAX
-            if refusal := self._undone(waiter):
+            if refusal := self._refusal_if_set_aside(waiter):
                 self._forget(request_id, waiter)
                 waiter.done(Reply(refusal, waiter.executed_at, request_id))
             elif now >= waiter.deadline or waited_long or elsewhere:
@@ -467,7 +467,7 @@ class AnswerDesk:
         self._reads.sweep(ready=self._readiness.ready)
         self._flush()
 
-    def _undone(self, waiter: Waiter) -> Outcome | None:
+    def _refusal_if_set_aside(self, waiter: Waiter) -> Outcome | None:
         """Return the refusal of a command that is set aside. The rebuild would tell the same, after its deadline."""
         majority = self._applier.majority
         if (letter := majority.last_set_aside) is None or not waiter.executed_at:

@@ -6,7 +6,7 @@ equal. It takes place in a process of its own; here is decided when, and what fo
 
     passed    the log may be trimmed up to that snapshot, at every replica: peers are told
     failed    nothing more is trimmed until one passes, and the operator is told why
-    parted    the same, and `on_parted` is told: equal commands led to another state
+    parted    equal commands led to another state: the same, and by `on_parted` all writes are refused
 
 Which replica it falls to follows from the last snapshot that is proven, so that they take turns without a word. Where
 two think that it is theirs, only time is lost.
@@ -102,7 +102,7 @@ class Drill:
         self._tried: Slot = 0
         self._put_off: Slot = 0
         """The last checkpoint when a drill could not take place, or was killed: the next one would be at once, too."""
-        store.proven = 0
+        store.proven = 0  # without drills every snapshot counts as proven, and the log is trimmed untried
 
     def statistics(self) -> DrillStatistics:
         """Return what is known to operators."""
@@ -188,7 +188,7 @@ class Drill:
     async def _copy_log(self, after: Slot, last: Slot) -> bool:
         """Write down the log up to `last`, part by part; False if it was trimmed meanwhile: a peer was sooner.
 
-        It goes on behind the later snapshot, for what sets a command aside comes after that.
+        It goes on past the later snapshot, for what sets a command aside comes after that.
         """
         while after < last:
             if self._ordering.base.slot > after:
@@ -215,7 +215,7 @@ class Drill:
 
 _TOLD = {
     "failed": "snapshots can't be restored, the log is kept",
-    "parted": "equal commands led to different states, the log is kept",
+    "parted": "equal commands led to different states, writes are refused",
 }
 _HINTS = {
     "failed": "have the service take back what it gives out; what it printed is in drill.log",

@@ -52,7 +52,7 @@ class Inquest:
         self._pool = pool
         self._loop = asyncio.get_running_loop()
         self._good = self._bad = 0
-        """In question are the commands behind the first, up to the second."""
+        """In question are the commands after the first, up to the second."""
         self._ends = 0
         """How many lives in a row have ended with those in question."""
         self._tried = 0

@@ -125,7 +125,7 @@ class Majority:
         """Told which commands all copies execute anew. Earlier snapshots are in doubt too, unless they are proven."""
         self.last_sent: Callable[[], Index] = lambda: self.agreement.executed
         """Returns the last command that the service may have seen."""
-        self._doubted: deque[tuple[Index, str]] = deque(maxlen=limits.LETTERS_MAX)
+        self._maybe_lost: deque[tuple[Index, str]] = deque(maxlen=limits.LETTERS_MAX)
         """Requests that failed in a replay, while no ledger told what they were answered before."""
         self._me = me
         self._began_ms = now_ms()
@@ -202,7 +202,7 @@ class Majority:
             return
         if in_doubt and not self.agreement.differs:
             what = f"command {index} ({request_line(command.head)}) has status {outcome.status} now"
-            self._doubted.append((index, what))
+            self._maybe_lost.append((index, what))
             log.warning("a request that fails now may have succeeded before", what=what)
         self.agreement.record(index, answer, more=more)
         if index == self._marked_at == self._wrong_at and not self.agreement.differs:
@@ -211,7 +211,7 @@ class Majority:
     @property
     def may_be_lost(self) -> str:
         """Name the last request that most copies fail now, and that may have succeeded before they forgot about it."""
-        return next((what for index, what in reversed(self._doubted) if self.agreement.is_agreed_failure(index)), "")
+        return next((what for index, what in reversed(self._maybe_lost) if self.agreement.is_agreed_failure(index)), "")
 
     def _may_have_succeeded(self, index: Index, command: Command) -> bool:
         """Say whether an earlier life may have answered a command, and no ledger tells how."""
@@ -266,7 +266,7 @@ class Majority:
         # What is left out in the end is no reason to give up.
         counts &= not (is_made_good(agreed, ours) or self.agreement.left_out(index))
         why, transient = differing_part(ours, agreed, parts), may_be_transient(agreed, ours)
-        # The old statuses behind a request that an operator took back are gone, so any difference may be a loss.
+        # The old statuses after a request that an operator took back are gone, so any difference may be a loss.
         undone = is_undone(agreed, ours, parts) or self.rulings.is_operator_set_aside(index)
         self.on_rebuild(Trouble(index, why, transient, counts, request, body, undone, parts))
 

@@ -296,7 +296,7 @@ class Recovery:
             malformed = failed.fate is Fate.MALFORMED
             ended = self._service.is_dying() if malformed else await self._service.has_ended()
             if ended or self._applier.in_flight > 1 or failed.fate is Fate.LOST:
-                # It, or those behind it, may have been executed or not. Alone on a rebuilt service it will show.
+                # It, or those after it, may have been executed or not. Alone on a rebuilt service it will show.
                 if ended:
                     self._note_end()
                 self._suspect("ended")  # a lost connection counts as that, too
@@ -305,6 +305,7 @@ class Recovery:
                     self._lane.single_use = True  # so that the failure of a connection is that of its call
                     self.on_single_use()
                 return failed.why
+            # HUNG_UP, BROKEN or MALFORMED: the service got just this call, and lives. So that is its answer.
             log.warning("bad answer recorded as 502", index=self._applier.current_index, why=failed.why)
             self._applier.settle(BAD_UPSTREAM)
 

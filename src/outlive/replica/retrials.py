@@ -62,7 +62,7 @@ class Retrial:
 
     @property
     def outcome(self) -> Outcome | None:
-        """All answers as one; None if this copy does not know them all, since it began with a snapshot behind `first`.
+        """All answers as one; None if this copy does not know them all, since it began with a snapshot after `first`.
 
         What differs only in fields shows in a field: copies may for a while leave out other ones.
         """

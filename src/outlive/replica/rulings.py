@@ -240,7 +240,7 @@ class Rulings:
         """
         tried, self._trying = first == self._trying, 0
         if first > self._agreement.agreed:
-            # It may have been one behind that. Tried alone, this one gets through, and then the next is first.
+            # It may have been one after that. Tried alone, this one gets through, and then the next is first.
             self._suspects[first] = cause
         # One that a peer has answered gets more time.
         slow = alone and cause == "silent" and not self._agreement.answered_by_peer(first)

@@ -25,7 +25,7 @@ from outlive.storage.snapshots import HASH_BYTES, Sample, Snapshot, chunk_hash
 from outlive.types import Call, Index
 
 ANSWER, KEY_ORDER, NO_ANSWER = "its answer", "the order of its keys", "which gets no answer"
-LEFT_OUT = "state that the snapshot leaves out"
+MISSING_STATE = "state that the snapshot leaves out"
 _TURNED_AWAY = (302, 303, 307, 401, 403, 429)
 """A session may have expired since, which says nothing of the state."""
 _NOT_UP = (0, 502, 503, 504)
@@ -135,4 +135,4 @@ def _digest(body: bytes) -> bytes:
 def _place(head: bytes, at: str = ANSWER) -> Difference:
     """Name a read without its query, which may hold a secret."""
     target = head.partition(b" HTTP/")[0].partition(b"?")[0]
-    return Difference(target.decode(errors="replace"), at, LEFT_OUT)
+    return Difference(target.decode(errors="replace"), at, MISSING_STATE)

@@ -41,7 +41,7 @@ from outlive.replica.letters import request_line
 from outlive.replica.majority import Majority, MajorityOptions
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import Restorer
-from outlive.replica.samples import ANSWER, LEFT_OUT, NO_ANSWER, Samples
+from outlive.replica.samples import ANSWER, MISSING_STATE, NO_ANSWER, Samples
 from outlive.replica.service import Service
 from outlive.replica.sessions import SessionTable
 from outlive.replica.starter import StateMode
@@ -51,7 +51,7 @@ from outlive.types import Base, Batch, Index, Membership, Outcome, ReplicaId, Sl
 from outlive.wire import decode_batch
 
 ALONE = ReplicaId(0)
-INCOMPLETE = f"{LEFT_OUT}, or copies that had parted before"
+INCOMPLETE = f"{MISSING_STATE}, or copies that had parted before"
 REPLAYS_MAX = 8
 
 
@@ -180,7 +180,7 @@ class StandIn:
                     continue
                 if theirs.status >= 500 > ours.status:
                     return None  # it may have failed there for a moment, and later answers may rest on that
-                found = Difference(request_line(command.head), ANSWER, LEFT_OUT)
+                found = Difference(request_line(command.head), ANSWER, MISSING_STATE)
                 if theirs.status < 400 and not any(map(found.is_within, self._ignored)):
                     return found
         return None
@@ -208,7 +208,7 @@ class StandIn:
         until: Snapshot | None = None,
         left_out: frozenset[Index] = frozenset(),
     ) -> Snapshot:
-        """Begin with a snapshot, execute `log` behind it up to `until`, and return what the state is then.
+        """Begin with a snapshot, execute `log` from there up to `until`, and return what the state is then.
 
         Commands in `left_out` are not executed; what comes later in the log may set aside a command before.
         Raises OutliveError if it does not get there.

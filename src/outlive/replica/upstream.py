@@ -41,7 +41,7 @@ class Fate(enum.Enum):
 
     NOT_SENT = "nothing was sent: the service does not listen"
     LOST = "the connection ended before an answer began that is surely this call's"
-    CUT_OFF = "the same, of a connection that was opened for this call: the service did get it"
+    HUNG_UP = "the same, of a connection that was opened for this call: the service did get it"
     BROKEN = "the connection ended in the middle of the answer"
     MALFORMED = "the answer broke the protocol, or a bound"
     SILENT = "no answer within the time allowed"
@@ -253,7 +253,7 @@ class Connection(asyncio.Protocol):
             # A refusal may end by a reset, as chance has it: the service has not read all of the body (Node).
             broken = (exc is not None and outcome.status < 400) or self._aborted or self._is_dying()
             self._calls.popleft()(CallFailed(Fate.BROKEN, "the answer was cut off") if broken else outcome)
-            self._used = True  # what was called behind that was not cut off
+            self._used = True  # the service did not hang up on the calls after that one
         self._fail(CallFailed(self._lost, "the service closed the connection without an answer"))
 
     @property
@@ -266,7 +266,7 @@ class Connection(asyncio.Protocol):
 
     @property
     def _lost(self) -> Fate:
-        return Fate.LOST if self._used else Fate.CUT_OFF
+        return Fate.LOST if self._used else Fate.HUNG_UP
 
     def _fail(self, failed: CallFailed) -> None:
         """End the connection, and with it the calls: the first of them as `failed`, any others as LOST."""

@@ -16,7 +16,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Rulings       answers to be given anew             Majority, which tells Recovery and Copy
     Reads         a read that went well                Samples, which Checkpoints and Transfer ask
     Checkpoints   a snapshot taken                     Drill
-    Drill         copies that hold different states    Majority
+    Drill         copies that hold different states    Majority, which has Rulings refuse all writes
     Transfer      a snapshot that leads further        Recovery
 
 The sidecar builds a `Copy` over real sockets, disks and processes; the simulator builds the same over modelled ones.
@@ -75,7 +75,7 @@ class CopyOptions(NamedTuple):
     pipeline: int = 1
     call_seconds: float = limits.CALL_SECONDS
     ready: str = ""
-    """A path, if any, that the service answers with 2xx while it is well."""
+    """A path, if any, that the service answers with 2xx once it is up."""
     majority: MajorityOptions = MajorityOptions()
     passes_max: int = limits.PASS_CONNECTIONS_MAX
     tunnels_max: int = limits.TUNNELS_MAX
