@@ -16,6 +16,21 @@ from outlive.wire import FrameReader, Refusal, encode_frame
 
 
 class TestDialling:
+    async def test_a_peer_that_hangs_up_is_not_blamed_on_the_firewall(
+        self, host: Host, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr("outlive.transport.link.PEER_AWAY_SECONDS", 0.0)
+        async with host.playing_peer() as connections:
+            reader, writer = await connections.get()
+            writer.write(greeting())
+            await read_hello(reader)
+            await until(lambda: PEER in host.mesh.connected())
+            with capture_logs() as logs:
+                writer.close()
+                (await connections.get())[1].close()
+                await until(lambda: any(entry["event"] == "peer is not reached" for entry in logs))
+        assert "the port is open" in next(entry["hint"] for entry in logs if entry["event"] == "peer is not reached")
+
     async def test_a_peer_that_is_not_reached_is_told_of_once_and_again_after_it_was_there(
         self, host: Host, monkeypatch: pytest.MonkeyPatch
     ) -> None:

@@ -153,7 +153,7 @@ class Sidecar:
         """End; at once, unless it is only that this replica is no longer wanted: what it knows is sound."""
         if not isinstance(error, IdentityRefused):
             _end(error)
-        log.error("dismissed", error=error.what)
+        log.error("dismissed", error=error.what, hint=error.hint)
         self._dismissed = error
         self._way.give_up()
         self._draining.set()

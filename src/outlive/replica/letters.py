@@ -82,6 +82,6 @@ def refusal_for(letter: Letter) -> Outcome:
         503,
         "not_deterministic",
         letter.why,
-        f"{causes}writes are refused until it is mended or the"
-        f" field ignored, and `outlive deadletter drop {letter.index}` was given; this attempt was not executed",
+        f"{causes}writes are refused until you run `outlive deadletter drop {letter.index}`; mend the service or"
+        " ignore the field too, or it will happen again; this attempt was not executed",
     )

@@ -59,7 +59,8 @@ class Trimmer:
     async def run(self) -> None:
         """Look for ever; ends by being cancelled."""
         if self._store is None:
-            log.warning("log is never trimmed", hint="without a snapshot driver it grows by all that clients send")
+            hint = "without --snapshot it grows by all that clients send, and only answers are compared, not states"
+            log.warning("log is never trimmed", hint=hint)
         while True:
             self.look()
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)

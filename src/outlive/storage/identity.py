@@ -45,7 +45,10 @@ MARKER_NAME = "identity.json"
 LOCK_NAME = "identity.lock"
 STORE_NAME = "log"
 _MARKER_FORMAT = 2
-_REJOIN = "this replica must rejoin as a new member; never start it with an older copy of its data"
+_REJOIN = (
+    "this replica must rejoin as a new member (`outlive members replace`);"
+    " never start it with an older copy of its data"
+)
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 

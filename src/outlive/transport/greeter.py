@@ -20,7 +20,10 @@ from outlive.transport.tls import ANY_REPLICA, replica_uri
 from outlive.types import ReplicaId
 from outlive.wire import WIRE_MAGIC, WIRE_VERSION, Channel, Hello, Refusal, encode_frame
 
-_REJOIN = "this replica must rejoin as a new member; never start it with an older copy of its data"
+_REJOIN = (
+    "this replica must rejoin as a new member (`outlive members replace`);"
+    " never start it with an older copy of its data"
+)
 
 
 class Dismissed(Misbehaviour):

@@ -54,6 +54,9 @@ class SendCounts:
             self.dropped_state_frames += frames
 
 
+_UNGREETED = "it does not accept the greeting"
+
+
 class Dialled(Connection):
     """The sending end."""
 
@@ -182,7 +185,7 @@ class Link:
                 if loop.time() > warn_at:
                     warn_at = math.inf
                     facts = {"peer": self.replica, "address": self._address, "why": self._trouble}
-                    log.warning("peer is not reached", **facts, hint="start it, or open that port in the firewall")
+                    log.warning("peer is not reached", **facts, hint=_hint(self._trouble))
                 self._move(quietly=warn_at == math.inf)
             await asyncio.sleep(self._rng.uniform(0, pause))
 
@@ -190,7 +193,7 @@ class Link:
         """Connect, and return when the connection has ended: True if it was greeted."""
         if self._address is None:
             return False
-        self._trouble = "it does not accept the greeting"
+        self._trouble = _UNGREETED
         connection = Dialled(self._gate, self)
         reached = False
         try:
@@ -230,3 +233,9 @@ class Link:
         self._state.clear()
         self._state_bytes = 0
         log.info("peer lost", peer=self.replica, remote=connection.remote, why=str(error or "closed"))
+
+
+def _hint(trouble: str) -> str:
+    if trouble == _UNGREETED:
+        return "the port is open; see the logs of both replicas for a refusal"
+    return "start it, or open that port in the firewall"
