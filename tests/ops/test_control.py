@@ -29,7 +29,9 @@ class FakeRun:
 
     def __init__(self, directory: Path, port: int) -> None:
         self.info = RunInfo(1, "c", "http://127.0.0.1:1", f"http://127.0.0.1:{port}")
-        self.children = {"r1": Child("r1", directory / "sidecar.toml", Display(Console(), live=False), queue=0)}
+        self.children = {
+            "r1": Child("r1", directory / "sidecar.toml", Display(Console(), live=False), 0, lambda: False)
+        }
         self.configs: dict[str, SidecarConfig] = {}
         self.changes = Changes(self)
         self.replicas: list[dict[str, Any]] = []

@@ -7,8 +7,9 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from tests.ops.test_compose import config
 
-from outlive.config import AppConfig, FilesConfig, SidecarConfig
+from outlive.config import AppConfig, FilesConfig
 from outlive.ops.mounts import HOME, OWN, enter_copy, enter_mounts, may_mount, protect, show_home
 
 pytestmark = pytest.mark.slow  # it takes root, as other slow tests do
@@ -62,15 +63,24 @@ def test_what_is_mounted_in_a_project_is_read_only_too(tmp_path: Path) -> None:
 def test_the_replicated_files_are_at_their_path_though_the_users_directories_are_gone(tmp_path: Path) -> None:
     own, work = tmp_path / "own", tmp_path / "work"
     work.mkdir()
-    config = SidecarConfig(
-        cluster="c",
-        replica=1,
-        peers={"1": "127.0.0.1:1"},
-        client="127.0.0.1:2",
-        admin="127.0.0.1:3",
-        data_dir=str(tmp_path),
-        app=AppConfig("127.0.0.1:4", protected=str(tmp_path / "gone")),
-        files=FilesConfig(str(own), str(work), "127.0.0.1:5"),
-    )
-    subprocess.run(["touch", own / "file"], preexec_fn=functools.partial(enter_mounts, config), check=True)
+    app = AppConfig("127.0.0.1:4", protected=str(tmp_path / "gone"))
+    settings = config(tmp_path, app=app, files=FilesConfig(str(own), str(work), "127.0.0.1:5"))
+    subprocess.run(["touch", own / "file"], preexec_fn=functools.partial(enter_mounts, settings), check=True)
     assert ([*own.iterdir()], [*work.iterdir()]) == ([], [work / "file"])
+
+
+@pytest.mark.parametrize("on_a_server", [False, True])
+def test_a_service_cannot_delete_the_log_beside_its_working_directory(tmp_path: Path, on_a_server: bool) -> None:
+    home, protected = (None, str(tmp_path / "project")) if on_a_server else (str(tmp_path), None)
+    app = AppConfig("127.0.0.1:4", home=home, protected=protected)
+    for name in ("data", "place"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "data" / "log").touch()
+
+    def enter() -> None:
+        show_home(tmp_path)
+        enter_mounts(config(tmp_path, app=app, data_dir=str(tmp_path / "data")))
+
+    script = f"cd {tmp_path if on_a_server else HOME}/place; rm -r ../data; mv ../data ../moved; touch file"
+    subprocess.run(["sh", "-c", script], preexec_fn=enter, capture_output=True, check=True)
+    assert (tmp_path / "data" / "log").exists()

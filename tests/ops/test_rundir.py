@@ -15,7 +15,6 @@ from outlive.errors import IdentityRefused, Misuse, NetworkRefused, StorageBroke
 from outlive.ops.rundir import RunDirectory, RunInfo
 from outlive.ops.version import Stopped, Version
 from outlive.storage import Identity
-from outlive.storage.identity import STORE_NAME
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
 from outlive.types import ReplicaId
@@ -71,19 +70,6 @@ def test_members_come_and_go_on_record(tmp_path: Path) -> None:
         assert (again.cluster, again.founders, again.members) == (known.cluster, [1, 2, 3], [1, 3])
     with pytest.raises(IdentityRefused, match="made for 2 replicas"):
         directory.cluster(5, "sync", "paxos")
-
-
-def test_a_founder_that_lost_its_data_founds_nothing(tmp_path: Path) -> None:
-    """It was the only one: alone it would be a majority, and begin a second log."""
-    directory = RunDirectory(tmp_path)
-    grown = msgspec.structs.replace(directory.cluster(1, "sync", "paxos"), members=[1, 2], founded=True)
-    one, two = (directory.replica(name) / "data" / STORE_NAME for name in ("r1", "r2"))
-    assert directory.founders(grown, 1) == [1], "where nobody has anything there is nothing to lose"
-    two.mkdir(parents=True)
-    assert directory.founders(grown, 1) == []
-    assert directory.founders(msgspec.structs.replace(grown, founded=False), 1) == [1], "it never had any"
-    one.mkdir(parents=True)
-    assert directory.founders(grown, 1) == [1]
 
 
 def test_a_run_in_memory_leaves_nothing_that_may_vote_again(tmp_path: Path) -> None:
@@ -179,6 +165,23 @@ def test_a_deploy_takes_its_own_state_from_a_copy_that_has_parted(tmp_path: Path
         "r1/app",
         "r3/app",
     ]
+
+
+@pytest.mark.parametrize("written", [True, False])
+def test_a_contract_copy_that_wrote_to_its_working_directory_loses_no_file(tmp_path: Path, written: bool) -> None:
+    """Its export may lack something, and no drill would have found that."""
+    directory = RunDirectory(tmp_path)
+    cluster = directory.admit(directory.cluster(1, "sync", "paxos"), Version(["one"], {}), contract=True)
+    home = directory.replica("r1")
+    for each in (directory.project, home / "app", home / "place"):
+        each.mkdir(parents=True)
+    (home / "app" / "db").touch()
+    if written:
+        (home / "place" / "app.log").write_text("started")
+    directory.admit(cluster, Version(["two"], {}), contract=True)
+    files = sorted(str(path.relative_to(home)) for path in home.rglob("*") if path.is_file())
+    assert files == (["state-1/app/db", "state-1/place/app.log"] if written else ["app/db"])
+    assert not (home / "place").exists()
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import sys
 import time
@@ -94,6 +95,30 @@ def test_a_refused_identity_is_final(start: Callable[..., Running]) -> None:
     with pytest.raises(Misuse, match="replica r3 is not running"):
         run.ask("/replicas/r3/kill", "POST")
     assert "r3 stopped (it was refused its identity)" in run.log.read_text()
+
+
+def test_a_lone_founder_that_loses_its_disk_begins_no_second_log(start: Callable[..., Running]) -> None:
+    """Alone it is a majority: it would acknowledge writes until a peer refuses it."""
+    run = start("--replicas", "1")
+    run.wait(all_in("ready"))
+    run.ask("/replicas/r1/pause", "POST")
+    shutil.rmtree(run.directory.replica("r1") / "data")
+    run.ask("/replicas/r1/kill", "POST")
+    assert run.process.wait(15) == 3
+    assert start("--replicas", "1").process.wait(15) == 3, "the next run knows it too"
+    assert run.log.read_text().count("its data is gone") == 2
+    assert start("--replicas", "1", "--fresh").wait(all_in("ready"))
+
+
+@pytest.mark.parametrize(("members", "founders"), [([1, 2, 3, 4], [1, 2, 3]), ([1, 4, 5], [])])
+def test_the_founders_that_are_left_found_nothing(tmp_path: Path, members: list[int], founders: list[int]) -> None:
+    """r1 may never have come up before the others were replaced."""
+    run = RunConfig(command=["app"], port=0, admin_port=0, app_port=0)
+    cluster, project = ClusterInfo("c", "sync", "paxos", [1, 2, 3], members), tmp_path / "mine"
+    project.mkdir()
+    directory = RunDirectory(tmp_path / "d")
+    configs = sidecar_configs(run, ports.plan(run, members), cluster, directory, Project(project, large=False))
+    assert configs[0].founders == founders
 
 
 def test_a_run_whose_replicas_all_ended_for_good_ends_as_they_did(

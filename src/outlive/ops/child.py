@@ -15,6 +15,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Literal
 
@@ -34,9 +35,9 @@ What = Literal["app", "sidecar", "both"]
 
 
 class Child:
-    """The sidecar process of one replica, and through it the service."""
+    """The sidecar process of one replica, and through it the service. `has_run` says that it must have data."""
 
-    def __init__(self, name: str, config: Path, display: Display, queue: int) -> None:
+    def __init__(self, name: str, config: Path, display: Display, queue: int, has_run: Callable[[], bool]) -> None:
         self.name = name
         self.state: Literal["starting", "running", "restarting", "stopped"] = "starting"
         self.paused = False
@@ -44,6 +45,7 @@ class Child:
         self.exit_code: int | None = None
         self._config = config
         self._display = display
+        self._has_run = has_run
         self._queue = queue
         """Descriptor of the socket at which clients wait while no replica is ready."""
         self._process: asyncio.subprocess.Process | None = None
@@ -115,6 +117,7 @@ class Child:
         try:
             self._process = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-P", "-m", "outlive", "sidecar", "--config", str(self._config)),
+                *(["--has-run"] if self._has_run() else []),
                 stdin=subprocess.DEVNULL,
                 stdout=pipe,
                 stderr=pipe,

@@ -302,11 +302,12 @@ def stop(data_dir: DataDir = None) -> None:
 def sidecar(
     config_file: Annotated[Path, typer.Option("--config", help="Its settings, in TOML.")],
     insecure: Annotated[bool, typer.Option("--insecure", help="Speak plaintext beyond loopback.")] = False,
+    has_run: Annotated[bool, typer.Option("--has-run", help="Refuse to start if its data is gone.")] = False,
 ) -> int:
     """Be one replica's sidecar, with every number and address set by hand."""
     from outlive.ops.sidecar import main as be_sidecar
 
-    return be_sidecar(config_file, insecure=insecure)
+    return be_sidecar(config_file, insecure=insecure, has_run=has_run)
 
 
 @app.command()

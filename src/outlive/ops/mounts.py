@@ -1,7 +1,7 @@
 """Mounts of a replica's own, by which each copy of a service finds its files at the same paths, and none of the user's.
 
     the sidecar, and all it starts    the replica's directory is at HOME
-    the service and its hooks         the user's project is read-only, and the working copy is at the path of `--files`
+    the service and its hooks         the user's project and our log are read-only; the working copy is at `--files`
     with `--files .`                  the working copy is at the path of the project, and that is read-only at OWN
 
 All of it takes the right to mount. Without that, paths are only changed where we can see them (`project.moved`).
@@ -58,22 +58,26 @@ def show_home(directory: Path) -> None:
 
 def enter_mounts(config: SidecarConfig) -> None:
     """Make the mounts for a process of the service. Safe between fork and exec. Raises OSError."""
-    files = config.files
+    app, files = config.app, config.files
+    log = HOME / "data" if app.home else Path(config.data_dir)
+    is_stand_in = Path(app.place or "/").is_relative_to(log)
+    if (app.home or app.protected) and not is_stand_in:
+        protect(log)  # or a service that empties `../data` would delete it, at every replica
     if files is not None and files.shown:
         enter_copy(Path(files.work), Path(files.shown))
-    elif config.app.protected is not None:
+    elif app.protected is not None:
         if files is not None:  # the user may have deleted it, and the service would make one that nobody replicates
             os.makedirs(os.path.realpath(files.own), exist_ok=True)
-        protect(Path(config.app.protected))
+        protect(Path(app.protected))
         if files is not None:
             _bind(Path(files.work), Path(files.own))
 
 
-def protect(project: Path) -> None:
-    """Make a directory read-only for this process and its children, unless the user has moved it away."""
+def protect(directory: Path) -> None:
+    """Make a directory read-only for this process and its children, if it is there."""
     _unshare()
-    if project.is_dir():
-        _bind_read_only(project, project)
+    if directory.is_dir():
+        _bind_read_only(directory, directory)
 
 
 def enter_copy(work: Path, shown: Path) -> None:

@@ -38,7 +38,6 @@ from outlive.ops.version import (
     share_newest_snapshot,
 )
 from outlive.storage import Identity
-from outlive.storage.identity import STORE_NAME
 from outlive.storage.room import drop_ballast
 from outlive.types import ReplicaId
 
@@ -217,7 +216,7 @@ class RunDirectory:
         elif cluster.versions and not cluster.files:
             self._keep_log(cluster, contract=contract)
         for home in self.path.glob("r[0-9]*"):
-            drop_place(home, self.project)
+            drop_place(home, self.project, contract=contract)
         cluster = msgspec.structs.replace(cluster, versions=[version], may_have_migrated=False)
         self.remember(cluster)
         return cluster
@@ -306,15 +305,6 @@ class RunDirectory:
             what = f"the logs of the version before can't be kept: {error} - {to}"
             raise StorageBroken(what, "make room, and start again") from error
         return to
-
-    def founders(self, cluster: ClusterInfo, number: int) -> list[int]:
-        """Return who founds the cluster, for the settings of one replica: nobody if that has lost its data.
-
-        The founders that are left may be few. It could begin a second log with them, or alone.
-        """
-        stores = {member: self.replica(f"r{member}") / "data" / STORE_NAME for member in {*cluster.members, number}}
-        others_have = any(store.exists() for member, store in stores.items() if member != number)
-        return [] if cluster.founded and others_have and not stores[number].exists() else cluster.founders
 
     def remember(self, cluster: ClusterInfo) -> None:
         """Record who belongs to the cluster."""

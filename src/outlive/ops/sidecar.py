@@ -37,16 +37,17 @@ from outlive.ops.procs import die_with_parent
 from outlive.ops.progress import Progress
 from outlive.ops.way import Way
 from outlive.replica.quorum_watch import QuorumWatch
+from outlive.storage.identity import MARKER_NAME
 
 OUT_OF_DESCRIPTORS = (errno.EMFILE, errno.ENFILE)
 
 log = structlog.get_logger(room="sidecar")
 
 
-def main(file: Path, *, insecure: bool = False) -> int:
+def main(file: Path, *, insecure: bool = False, has_run: bool = False) -> int:
     """Be the sidecar that `file` describes until told to end; returns the exit code. Raises ConfigRefused.
 
-    With `insecure`, as if the file had said so.
+    With `insecure`, as if the file had said so. One that `has_run` is refused if its data is gone.
     """
     config = load_sidecar(file)
     config = msgspec.structs.replace(config, insecure=config.insecure or insecure)
@@ -56,10 +57,21 @@ def main(file: Path, *, insecure: bool = False) -> int:
     if config.app.home is not None:
         show_home(Path(config.app.home))
     try:
+        if has_run:
+            _refuse_lost_data(config)
         return run_process(_live(config), config.loop, f"r{config.replica}")
     except OutliveError as error:
         log.error("ended", error=error.what, hint=error.hint, exit_code=error.exit_code)
         return error.exit_code
+
+
+def _refuse_lost_data(config: SidecarConfig) -> None:
+    """Peers would refuse it too. But a lone founder needs none of them to begin a second log, and to take writes."""
+    if not Path(config.data_dir, MARKER_NAME).exists():
+        raise IdentityRefused(
+            f"this replica has run before, and its data is gone - {config.data_dir}",
+            f"`outlive members replace r{config.replica}`; if all replicas have lost theirs, start anew with --fresh",
+        )
 
 
 async def _live(config: SidecarConfig) -> int:

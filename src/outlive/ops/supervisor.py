@@ -219,7 +219,10 @@ class Supervisor:
     def _child(self, name: str, config: SidecarConfig) -> Child:
         file = self._directory.replica(name) / "sidecar.toml"
         file.write_text(dump(config))
-        return Child(name, file, self._display, self._shared_port.fileno())
+        return Child(name, file, self._display, self._shared_port.fileno(), lambda: self._has_run(config.replica))
+
+    def _has_run(self, number: int) -> bool:
+        return f"r{number}" in self._heard or (self._cluster.founded and number in self._cluster.founders)
 
     def _row(self, name: str, child: Child) -> dict[str, Any]:
         config = self.configs[name]
@@ -348,7 +351,8 @@ def sidecar_config(
         cluster=cluster.cluster,
         replica=number,
         peers=peers,
-        founders=[founder for founder in directory.founders(cluster, number) if str(founder) in peers],
+        # Once a founder has left, the rest must not found anything: they would count as a cluster of their own.
+        founders=cluster.founders if all(str(founder) in peers for founder in cluster.founders) else [],
         epoch=cluster.epoch,
         version=next((version.digest for version in cluster.versions), ""),
         client=f"{HOST}:{each.client}",

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
+import structlog
 
 from outlive.consensus.core import Persist
 from outlive.durable import empty_directory, fsync_path, remove_tree
@@ -31,6 +32,8 @@ from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import DIRECTORY_NAME, NEW, Snapshot, SnapshotStore
 from outlive.types import Batch, Index
 from outlive.wire import decode_batch
+
+log = structlog.get_logger(room="sidecar")
 
 NAMES_MAX = 5
 """Changed files that a refusal names."""
@@ -149,14 +152,21 @@ class Stopped(NamedTuple):
             store.close()
 
 
-def drop_place(home: Path, old_project: Path) -> None:
+def drop_place(home: Path, old_project: Path, *, contract: bool) -> None:
     """Have a replica's service run the new code. A `contract` service would go on in its old place.
 
-    If it has written there, the rest of its state goes too. Or its index would stand for files that are gone.
+    If it has written there, all of its state is moved aside. Or its index would stand for files that are gone.
     """
-    if (home / "place").exists() and Place(home / "place", old_project).strays():
-        remove_tree(home / "app")
-    remove_tree(home / "place")
+    place = home / "place"
+    if contract and place.exists() and (strays := Place(place, old_project).strays()):
+        kept = next(path for number in itertools.count(1) if not (path := home / f"state-{number}").exists())
+        kept.mkdir()
+        for own in filter(Path.exists, (home / "app", place)):  # the place last: it tells that this is to be done
+            own.rename(kept / own.name)
+        fsync_path(home)
+        why = f"it wrote {strays[0]} to its working directory, and that is made anew"
+        log.warning("the service is rebuilt from its snapshot and the log", why=why, old_state=str(kept))
+    remove_tree(place)
 
 
 def newest_snapshot(replicas: Sequence[Stopped]) -> Snapshot | None:

@@ -33,7 +33,7 @@ log = structlog.get_logger(room="replica")
 
 GUILTY_HINT = (
     "mend the service and run it with --keep-log; or have `outlive deadletter drop %d` undo the request, though its"
-    " client was told that it was done"
+    " client may have been told that it was done"
 )
 INNOCENT_HINT = (
     "its last lines may say why; if it ends after so many requests (gunicorn --max-requests), leave that out and run it"

@@ -123,7 +123,7 @@ def _admit(run: RunConfig, seat: Seat, now: Served, data: Path) -> None:
         if not accepts(run, now.rules):
             raise _changed(before, now, data)
     if before != now:
-        drop_place(data.parent, data.with_name("project"))
+        drop_place(data.parent, data.with_name("project"), contract=run.state == "contract")
 
 
 def _recorded(data: Path) -> Served | None:
