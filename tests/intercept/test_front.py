@@ -242,6 +242,7 @@ async def test_head_is_not_ordered_unless_the_route_names_it(door: Door) -> None
     [
         (b"PUT /a HTTP/1.1\r\nContent-Length: 1\r\n\r\nx", 400),
         (b"\r\n DELETE\x1c/a\xa0HTTP/1.0 ", 400),
+        (b"DELETE /a HTTP/+1.0_1\r\n\r\n", 400),
         (b"GET /get\r\n\r\n", 400),
         (b'{"match": "GET / HTTP/1.1"}\n', 200),
     ],

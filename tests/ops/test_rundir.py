@@ -165,6 +165,9 @@ def test_a_deploy_takes_its_own_state_from_a_copy_that_has_parted(tmp_path: Path
         "r1/app",
         "r3/app",
     ]
+    assert directory.warnings == [
+        f"r2 differed from r1 in the state, and gets its state: check that; its own is in {tmp_path}/before-1/r2"
+    ]
 
 
 @pytest.mark.parametrize("written", [True, False])
@@ -182,6 +185,7 @@ def test_a_contract_copy_that_wrote_to_its_working_directory_loses_no_file(tmp_p
     files = sorted(str(path.relative_to(home)) for path in home.rglob("*") if path.is_file())
     assert files == (["state-1/app/db", "state-1/place/app.log"] if written else ["app/db"])
     assert not (home / "place").exists()
+    assert len(directory.warnings) == written
 
 
 @pytest.mark.parametrize(

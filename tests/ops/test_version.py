@@ -9,7 +9,7 @@ from tests.storage.made import made
 from tests.storage.spoiling import BALLOT, IDENTITY, value
 
 from outlive.consensus.core import Persist
-from outlive.ops.version import Stopped, Version, most_alike, requests_at_stake, share_newest_snapshot
+from outlive.ops.version import Stopped, Version, most_alike, requests_at_stake, share_agreed_snapshot
 from outlive.replica.difference import Difference
 from outlive.replica.misread import FILE_NAME, KeptMisread, Misread
 from outlive.replica.samples import ANSWER
@@ -113,27 +113,37 @@ def test_no_replica_is_left_without_a_snapshot(tmp_path: Path, monkeypatch: pyte
     assert len([*(tmp_path / "r2" / "snapshots").iterdir()]) == 1
 
 
-def test_a_deploy_goes_on_from_the_state_that_most_have(tmp_path: Path) -> None:
-    replicas = [Stopped(tmp_path / f"r{n}", IDENTITY._replace(replica=ReplicaId(n))) for n in (1, 2, 3)]
-    for replica, notes in zip(replicas, (b"[]", b"[1]", b"[1]"), strict=True):
+def three(directory: Path, *snapshots: tuple[int, bytes]) -> list[Stopped]:
+    """Return replicas that each have a snapshot of an index and a state."""
+    replicas = [Stopped(directory / f"r{n}", IDENTITY._replace(replica=ReplicaId(n))) for n in (1, 2, 3)]
+    for replica, (index, state) in zip(replicas, snapshots, strict=True):
         LmdbStore(*replica).close()
-        state = b'{"exported": %d, "notes": %b}' % (replica.identity.replica, notes)
-        made(SnapshotStore(replica.directory / "snapshots", IDENTITY.cluster), 1, state, cluster=IDENTITY.cluster)
-    assert most_alike(replicas, ["/exported"]) == (replicas[1], [replicas[0]])
+        made(SnapshotStore(replica.directory / "snapshots", IDENTITY.cluster), index, state, cluster=IDENTITY.cluster)
+    return replicas
+
+
+def test_a_deploy_goes_on_from_the_state_that_most_have(tmp_path: Path) -> None:
+    states = (b'{"exported": %d, "notes": %b}' % each for each in enumerate((b"[]", b"[1]", b"[1]")))
+    replicas = three(tmp_path, *((1, state) for state in states))
+    source, parted = most_alike(replicas, ["/exported"])
+    assert (source, [*parted], parted[replicas[0]].where) == (replicas[1], [replicas[0]], "/notes")
 
 
 def interrupt(path: Path) -> None:
     raise KeyboardInterrupt
 
 
-def test_all_get_the_newest_snapshot_and_keep_their_own(tmp_path: Path) -> None:
-    replicas = Replicas(tmp_path)
-    for number, index in ((1, 2), (2, 4)):
-        replicas.log(number, 5, 5)
-        replicas.snapshot(number, index)
+@pytest.mark.parametrize(
+    ("others", "held"),
+    [(((4, b"[1]"), (4, b"[1]")), [4, 2]), (((4, b"[]"), (4, b"[1]")), [2]), (((3, b"[1]"), (4, b"[]")), [2])],
+    ids=["most agree", "they differ", "after a crash"],
+)
+def test_a_replica_that_is_behind_gets_only_a_snapshot_that_most_have(
+    tmp_path: Path, others: tuple[tuple[int, bytes], ...], held: list[int]
+) -> None:
+    replicas = three(tmp_path, (2, b"[1]"), *others)
     wrong = Misread("old", Difference("GET /", ANSWER, ""))
     KeptMisread(tmp_path / "r2" / FILE_NAME, "old", ()).learn(wrong)
-    share_newest_snapshot(replicas.all)
+    share_agreed_snapshot(replicas, ())
     assert KeptMisread(tmp_path / "r1" / FILE_NAME, "new", ()).against("old") == wrong, "it was down then"
-    held = (SnapshotStore(directory / "snapshots", IDENTITY.cluster).held for directory, _ in replicas.all)
-    assert [[snapshot.index for snapshot in each] for each in held] == [[4, 2], [4]]
+    assert [one.index for one in SnapshotStore(tmp_path / "r1" / "snapshots", IDENTITY.cluster).held] == held

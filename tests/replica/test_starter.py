@@ -87,6 +87,22 @@ async def test_a_log_that_begins_with_a_snapshot_is_of_no_use_without_a_driver(m
     await copy.close()
 
 
+async def test_a_service_that_becomes_contract_does_not_keep_the_files_of_before(contract: Copy) -> None:
+    """It has stored no index with them, so it would be given every write again."""
+    before = Copy("volatile")
+    before.run()
+    before.deliver(1)
+    await before.ready(1)
+    await before.close()
+    contract.majority.differs_since(before.majority.wrong_at)  # as it is read from the disk
+    emptied = asyncio.Event()
+    contract.tiny.answer, contract.process.forget = saves_its_index(contract), emptied.set
+    contract.run()
+    contract.deliver(1)
+    await contract.ready(1)
+    assert emptied.is_set()
+
+
 async def test_a_contract_service_that_differs_does_not_serve(contract: Copy) -> None:
     """It starts with what it holds, and no snapshot can take the place of that."""
     contract.tiny.answer = saves_its_index(contract)

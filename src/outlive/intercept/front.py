@@ -44,7 +44,8 @@ _REQUEST_ID = re.compile(rb"[0-9a-f]{32}")
 _READ_MODES = {Mode.READ: ReadMode.LINEARIZABLE, Mode.STALE: ReadMode.STALE, Mode.PASS: ReadMode.PASS}
 _JSON = b"Content-Type: application/json\r\nCache-Control: no-store\r\n"
 _ALLOW = b"Allow: GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS\r\n"
-_REQUEST_LINE = re.compile(rb"[^!-~]*+(?:GET[^!-~]|[^\n]*HTTP/[0-9.]++[^\n!-~]*+(?:\n|\Z))")
+_REQUEST_LINE = re.compile(rb"[^!-~]*+(?:GET[^!-~]|[^\n]*HTTP/[0-9._+-]++[^\n!-~]*+(?:\n|\Z))")
+"""Older versions of `http.server` read the version by `int`, which takes signs and underscores."""
 _NO_HEAD = problem(405, "method_not_allowed", "HEAD is not taken where GET changes something", "Send GET.")
 _ORDERED_HEAD = Outcome(405, b"Allow: GET\r\n" + _NO_HEAD.head, _NO_HEAD.body)
 """Its answer ends with the head, while the handler may go on. That would be cut off elsewhere at each copy."""

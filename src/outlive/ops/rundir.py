@@ -35,8 +35,9 @@ from outlive.ops.version import (
     most_alike,
     newest_snapshot,
     requests_at_stake,
-    share_newest_snapshot,
+    share_agreed_snapshot,
 )
+from outlive.replica.difference import Difference
 from outlive.storage import Identity
 from outlive.storage.room import drop_ballast
 from outlive.types import ReplicaId
@@ -86,6 +87,8 @@ class RunDirectory:
         self.path = path
         self.kept: Path | None = None
         """Where the log and the snapshots of the version before are, if this run has exchanged it."""
+        self.warnings: list[str] = []
+        """Which copies lost a state of their own in that exchange."""
         self._lock: IO[bytes] | None = None
 
     @property
@@ -214,9 +217,10 @@ class RunDirectory:
             self._refuse_if_unmigrated(cluster, version)
             self._close_log(cluster, ignored)
         elif cluster.versions and not cluster.files:
-            self._keep_log(cluster, contract=contract)
+            self._keep_log(cluster, ignored, contract=contract)
         for home in self.path.glob("r[0-9]*"):
-            drop_place(home, self.project, contract=contract)
+            if warning := drop_place(home, self.project, contract=contract):
+                self.warnings.append(f"{home.name}: {warning}")
         cluster = msgspec.structs.replace(cluster, versions=[version], may_have_migrated=False)
         self.remember(cluster)
         return cluster
@@ -262,13 +266,13 @@ class RunDirectory:
         taken_by = newest.manifest.version if newest else ""
         return None if taken_by in ("", cluster.versions[0].digest) else taken_by
 
-    def _keep_log(self, cluster: ClusterInfo, *, contract: bool) -> None:
-        """Have all copies of another version begin with the same state."""
+    def _keep_log(self, cluster: ClusterInfo, ignored: Sequence[str], *, contract: bool) -> None:
+        """Have all copies of another version begin with the same state, as far as they agree on one."""
         replicas = self._stopped(cluster)
         if contract and self._earlier_version(cluster) is not None:
             self.kept = self._copy_logs(cluster, replicas)
             _move_own_state(replicas, self.kept)
-        share_newest_snapshot(replicas)
+        share_agreed_snapshot(replicas, ignored)
 
     def _close_log(self, cluster: ClusterInfo, ignored: Sequence[str]) -> None:
         """Leave only snapshots of what another version was asked; all as it was is kept beside them."""
@@ -276,7 +280,8 @@ class RunDirectory:
         if all(replica.snapshot() for replica in replicas):
             self.kept = self._copy_logs(cluster, replicas)
             source, parted = most_alike(replicas, ignored)
-            _move_own_state(replicas if self._earlier_version(cluster) else parted, self.kept)
+            self.warnings += [_replaced(replica, source, where, self.kept) for replica, where in parted.items()]
+            _move_own_state(replicas if self._earlier_version(cluster) else [*parted], self.kept)
             for replica in replicas:
                 if replica != source:
                     replica.take_snapshot_of(source)
@@ -362,6 +367,12 @@ class RunDirectory:
         for name in names:
             for left in self.path.glob(f"r[0-9]*/{name}"):
                 remove_tree(left)
+
+
+def _replaced(replica: Stopped, source: Stopped, where: Difference, kept: Path) -> str:
+    """Most copies may be wrong: one that has parted hands its snapshot on to a peer that comes back."""
+    name, other = replica.directory.parent.name, source.directory.parent.name
+    return f"{name} differed from {other} in {where}, and gets its state: check that; its own is in {kept / name}"
 
 
 def _move_own_state(replicas: Sequence[Stopped], kept: Path) -> None:

@@ -118,6 +118,8 @@ class Supervisor:
             note(f"this data was left at a deploy, and lacks later writes in {directory.path.parent}")
         if directory.kept is not None:
             note(f"another version goes on; the one before can be run with --data-dir {directory.kept}")
+        for warning in directory.warnings:
+            note(f"warning: {warning}")
         return cluster
 
     async def run(self) -> int:

@@ -18,13 +18,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
-import structlog
 
 from outlive.consensus.core import Persist
 from outlive.durable import empty_directory, fsync_path, remove_tree
 from outlive.errors import StorageBroken
 from outlive.replica import misread
-from outlive.replica.difference import first_difference
+from outlive.replica.difference import Difference, first_difference
 from outlive.replica.place import Place
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME, claimed_mode
@@ -32,8 +31,6 @@ from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import DIRECTORY_NAME, NEW, Snapshot, SnapshotStore
 from outlive.types import Batch, Index
 from outlive.wire import decode_batch
-
-log = structlog.get_logger(room="sidecar")
 
 NAMES_MAX = 5
 """Changed files that a refusal names."""
@@ -152,21 +149,22 @@ class Stopped(NamedTuple):
             store.close()
 
 
-def drop_place(home: Path, old_project: Path, *, contract: bool) -> None:
+def drop_place(home: Path, old_project: Path, *, contract: bool) -> str:
     """Have a replica's service run the new code. A `contract` service would go on in its old place.
 
-    If it has written there, all of its state is moved aside. Or its index would stand for files that are gone.
+    If it has written there, all of its state is moved aside, and a warning is returned. Or its index would stand for
+    files that are gone.
     """
     place = home / "place"
-    if contract and place.exists() and (strays := Place(place, old_project).strays()):
-        kept = next(path for number in itertools.count(1) if not (path := home / f"state-{number}").exists())
-        kept.mkdir()
-        for own in filter(Path.exists, (home / "app", place)):  # the place last: it tells that this is to be done
-            own.rename(kept / own.name)
-        fsync_path(home)
-        why = f"it wrote {strays[0]} to its working directory, and that is made anew"
-        log.warning("the service is rebuilt from its snapshot and the log", why=why, old_state=str(kept))
-    remove_tree(place)
+    if not (contract and place.exists() and (strays := Place(place, old_project).strays())):
+        remove_tree(place)
+        return ""
+    kept = next(path for number in itertools.count(1) if not (path := home / f"state-{number}").exists())
+    kept.mkdir()
+    for own in filter(Path.exists, (home / "app", place)):  # the place last: it tells that this is to be done
+        own.rename(kept / own.name)
+    fsync_path(home)
+    return f"the service wrote {strays[0]} to its working directory, so it is rebuilt; its old state is in {kept}"
 
 
 def newest_snapshot(replicas: Sequence[Stopped]) -> Snapshot | None:
@@ -175,34 +173,43 @@ def newest_snapshot(replicas: Sequence[Stopped]) -> Snapshot | None:
     return max(filter(None, snapshots), key=lambda snapshot: snapshot.slot, default=None)
 
 
-def share_newest_snapshot(replicas: Sequence[Stopped]) -> None:
-    """Have another version execute the same part of the log at all replicas. Raises StorageBroken.
+def share_agreed_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -> None:
+    """Have another version execute the same part of the log at all replicas, where that is safe. Raises StorageBroken.
 
-    It may answer alike and store something else. Each copy would then hold another mix of old and new. All have to
-    doubt the same snapshots too, also one that was down when a drill failed.
+    It may answer alike and store something else. Each copy would then hold another mix of old and new. But a snapshot
+    that only one copy vouches for is not handed on: if that copy has parted, all would, and no drill could tell.
+    All have to doubt the same snapshots too, also one that was down when a drill failed.
     """
-    newest = newest_snapshot(replicas)
     present = [replica for replica in replicas if (replica.directory / MARKER_NAME).exists()]
     try:
         misread.merge([replica.directory / misread.FILE_NAME for replica in present])
+        agreed = _agreed_snapshot(replicas, ignored)
         for replica in present:
-            if newest and ((own := replica.snapshot()) is None or own.slot < newest.slot):
-                replica.add_snapshot(newest)
+            if agreed and ((own := replica.snapshot()) is None or own.slot < agreed.slot):
+                replica.add_snapshot(agreed)
     except OSError as error:
         what = f"the replicas can't be given the same snapshot: {error.strerror} - {error.filename}"
         raise StorageBroken(what, "make room, and start again") from error
 
 
-def most_alike(replicas: Sequence[Stopped], ignored: Sequence[str]) -> tuple[Stopped, list[Stopped]]:
-    """Return the replica whose newest snapshot equals most of the others', and those whose snapshots differ from it."""
-    differing: dict[Stopped, list[Stopped]] = {replica: [] for replica in replicas}
+def _agreed_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -> Snapshot | None:
+    """Return the newest snapshot if most replicas have an equal one, as after an end in good order."""
+    if (newest := newest_snapshot(replicas)) is None:
+        return None
+    holders = [replica for replica in replicas if (own := replica.snapshot()) and own.index == newest.index]
+    source, parted = most_alike(holders, ignored)
+    return source.snapshot() if 2 * (len(holders) - len(parted)) > len(replicas) else None
+
+
+def most_alike(replicas: Sequence[Stopped], ignored: Sequence[str]) -> tuple[Stopped, dict[Stopped, Difference]]:
+    """Return the replica whose newest snapshot equals most of the others', and where those of the rest differ."""
+    differing: dict[Stopped, dict[Stopped, Difference]] = {replica: {} for replica in replicas}
     held = [(replica, snapshot) for replica in replicas if (snapshot := replica.snapshot())]
     for (one, ours), (other, theirs) in itertools.combinations(held, 2):
         room = one.directory / "comparing"
         empty_directory(room)
-        if first_difference(ours, theirs, room, ignored) is not None:
-            differing[one].append(other)
-            differing[other].append(one)
+        if (difference := first_difference(ours, theirs, room, ignored)) is not None:
+            differing[one][other] = differing[other][one] = difference
         remove_tree(room)
     return min(differing.items(), key=lambda item: len(item[1]))
 

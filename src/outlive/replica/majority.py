@@ -90,7 +90,7 @@ FORGOTTEN = "nobody can tell any more what the majority answered"
 
 
 HALF_BUILT: Index = -1
-"""In place of the first wrong command: the service's state is being exchanged, and may be anything."""
+"""In place of the first wrong command: the state is being exchanged, or is left by a run in another mode."""
 
 NOTED = Outcome(204, b"", b"")
 """What comes of a command that is for the replicas."""

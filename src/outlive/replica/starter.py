@@ -146,15 +146,17 @@ class Starter:
 
     async def _rebuild(self, snapshot: Snapshot | None) -> None:
         """Start a service that holds nothing but the state of the snapshot, if there is one."""
-        if self._mode == "contract":
-            self._majority.differs_since(HALF_BUILT)  # if this is broken off, the index that it tells means nothing
+        # If this is broken off, the index that a service tells means nothing. In other modes the mark stays: a later
+        # run in `contract` would find this run's files with index 0, and execute every write a second time.
+        self._majority.differs_since(HALF_BUILT)
         if snapshot is not None and self._restorer is not None:
             await self._start_with(snapshot, self._restorer)
         elif self._mode == "contract":
             await self._start_over()
         else:
             await self._service.start_fresh()
-        self._majority.differs_no_more()
+        if self._mode == "contract":
+            self._majority.differs_no_more()
         await self._remember(snapshot)
 
     async def _start_with(self, snapshot: Snapshot, restorer: Restorer) -> None:

@@ -16,7 +16,10 @@ from outlive.storage.identity import MARKER_NAME
 def start(home: Path, command: str, files: str = "", *, keep_log: str = "") -> str:
     """Return the name by which `keep_log` accepts what is served."""
     (home / "host" / "data").mkdir(parents=True, exist_ok=True)
-    run = RunConfig(command=[command], files=files, data_dir=str(home / "host"), host=HostConfig(keep_log=keep_log))
+    host, data_dir = HostConfig(keep_log=keep_log), str(home / "host")
+    run = RunConfig(
+        command=[command], files=files, data_dir=data_dir, host=host, state="volatile" if files else "contract"
+    )
     _, served = lay_out(run, seat.Seat("bank", "token", "bank-1", replica=4))
     record(served, home / "host" / "data")
     (home / "host" / "data" / MARKER_NAME).touch()
@@ -68,3 +71,4 @@ def test_a_service_that_wrote_in_its_old_place_is_rebuilt_whole(home: Path, has_
         (home / "host" / "place" / "upload").touch()
     as_told(home, "two")
     assert (home / "host" / "app").exists() != has_written
+    assert (home / "host" / "state-1" / "app").exists() == has_written

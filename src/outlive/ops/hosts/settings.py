@@ -14,6 +14,7 @@ from hashlib import blake2b
 from pathlib import Path
 
 import msgspec
+import structlog
 
 from outlive.addresses import is_loopback, join_address
 from outlive.config import RunConfig, SidecarConfig, TlsConfig, data_directory
@@ -28,6 +29,8 @@ from outlive.ops.version import Stopped, Version, drop_place
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME
 from outlive.types import ReplicaId
+
+log = structlog.get_logger(room="hosts")
 
 REMOVED = "removed"
 DIRECTORIES = ("data", "project", "place", "app", WORK, REMOVED)
@@ -122,8 +125,9 @@ def _admit(run: RunConfig, seat: Seat, now: Served, data: Path) -> None:
             raise IdentityRefused(f"the log here is of the other way to replicate - {data}", "set files as before")
         if not accepts(run, now.rules):
             raise _changed(before, now, data)
-    if before != now:
-        drop_place(data.parent, data.with_name("project"), contract=run.state == "contract")
+    contract = run.state == "contract"
+    if before != now and (why := drop_place(data.parent, data.with_name("project"), contract=contract)):
+        log.warning("state moved aside", why=why)
 
 
 def _recorded(data: Path) -> Served | None:
