@@ -2,7 +2,8 @@
 
 A follower's processes are stopped (SIGSTOP), the others take so many writes, the load ends, and the follower goes on.
 It is back when it is ready and has applied all of them. With checkpoints the others trimmed by then what it lacks, so
-that nothing but a snapshot brings it back; without, the log is all there is.
+that nothing but a snapshot brings it back; without, the log is all there is. It takes the last one that a drill has
+proven, and executes up to five checkpoint distances after that.
 """
 
 from __future__ import annotations

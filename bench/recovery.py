@@ -52,7 +52,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--pipeline", type=int, default=64, help="ordered calls ahead of their answers; 1: none")
     parser.add_argument("--rounds", type=int, default=3, help="of checkpoints and catchup")
     parser.add_argument("--seconds", type=int, default=20, help="length of one run of checkpoints")
-    parser.add_argument("--behind", type=int, default=100_000, help="writes that a replica sleeps through for catchup")
+    parser.add_argument("--behind", type=int, default=250_000, help="writes that a replica sleeps through for catchup")
     parser.add_argument("--kills", type=int, default=50, help="of failover")
     parser.add_argument("--commands", type=int, default=2_000_000, help="of growth")
     parser.add_argument("--dir", type=Path, help="where the log is written meanwhile, on the disk to be measured")

@@ -109,6 +109,34 @@ async def test_a_copy_that_needs_a_snapshot_gets_it_and_goes_on_with_the_log(clu
     await late.ready(65)
 
 
+@pytest.mark.parametrize("restarted", [False, True])
+async def test_a_snapshot_that_no_drill_has_compared_is_not_taken_where_one_has(
+    cluster: Cluster, restarted: bool
+) -> None:
+    """Its copy may have parted. Then two of three would, and outvote the one that is right."""
+    await cluster.trimmed(1, 2)
+    for copy in cluster.up.values():
+        start = copy.ordering.base.slot
+        copy.store.proven, copy.store.log_start = 0 if restarted else start, lambda start=start: start  # type: ignore[misc]
+    proven = max(copy.ordering.base.slot for copy in cluster.up.values())
+    late = behind(cluster, 3)
+    late.run()
+    late.ordering.on_snapshot_needed(proven)
+    await late.ready(60)
+    assert late.recovery.starter.began_with == proven
+    assert late.keeper.kept == bodies(1, 60)
+
+
+async def test_a_snapshot_that_is_not_proven_is_taken_if_no_other_reaches_far_enough(cluster: Cluster) -> None:
+    await cluster.trimmed(1)
+    store = cluster.up[1].store
+    store.proven = store.held[1].slot
+    late = behind(cluster, 3)
+    late.run_transfer()
+    await late.transfer.obtain(store.proven + 1)
+    assert late.store.held[0].hash == store.held[0].hash
+
+
 async def test_a_copy_without_a_log_or_a_sound_snapshot_waits_for_a_peers(cluster: Cluster) -> None:
     """Its own were damaged, and its log starts after them."""
     await cluster.trimmed(1)

@@ -215,7 +215,7 @@ class Drill:
 
 _TOLD = {
     "failed": "snapshots can't be restored, the log is kept",
-    "parted": "equal commands led to different states, writes are refused",
+    "parted": "equal commands led to different states: writes are refused, and the log is kept",
 }
 _HINTS = {
     "failed": "have the service take back what it gives out; what it printed is in drill.log",

@@ -1,8 +1,11 @@
 """State transfer: snapshots from one replica to another, over a channel of their own that may lose anything.
 
-Every replica tells the others about once a second how far it is and what snapshot it offers. One that needs a snapshot,
-or would be back sooner by one than by executing what it has missed, fetches the newest: the manifest from the peer that
-offers it, verified by its hash; the chunks, by their hashes, from every peer that is heard.
+Every replica tells the others about once a second how far it is and what snapshots it offers. One that needs a
+snapshot, or would be back sooner by one than by executing what it has missed, fetches one: the manifest from the peer
+that offers it, verified by its hash; the chunks, by their hashes, from every peer that is heard.
+
+It takes the newest that a drill has proven. A later one is a single copy's word: if that copy has parted, two of three
+would be wrong. Such a one is taken only if nothing else reaches far enough, as when a drill wants to compare it.
 
 Checkpoints are staggered, so peers usually hold snapshots of different indices. Their chunks are the same where the
 state is: a part of the service's state that did not change (and did not move), sessions that are in both tables and
@@ -39,6 +42,7 @@ from outlive.wire import MessageCodec
 log = structlog.get_logger(room="replica")
 
 INBOX_MAX = limits.REPLICAS_MAX * limits.SNAPSHOT_REQUESTS_MAX
+_NO_SNAPSHOT = (0, 0, 0, b"")
 
 # --- messages --------------------------------------------------------------------------------------------------------
 
@@ -58,6 +62,12 @@ class Offer(msgspec.Struct, frozen=True, array_like=True, tag=0):
     reads: tuple[bytes, ...] = ()
     """Some that its clients have sent since the last offer, see `samples`."""
     misread: Misread | None = None
+    trusted: tuple[Slot, Index, int, bytes] | None = None
+    """Slot, index, size and hash of its newest snapshot that is proven."""
+
+    def of_trusted(self) -> Offer:
+        """Return the offer of that one."""
+        return Offer(self.applied, *(self.trusted or _NO_SNAPSHOT), self.proven)
 
 
 class AskManifest(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -117,6 +127,10 @@ class TransferStatistics(NamedTuple):
 def beats_replay(index: Index, size: int, applied: Index) -> bool:
     """Say whether a snapshot of `size` bytes at `index` brings a copy back sooner than executing what lies between."""
     return index - applied > limits.SNAPSHOT_LEAD_ENTRIES + size // limits.REPLAYED_ENTRY_BYTES
+
+
+def _described(snapshot: Snapshot | None) -> tuple[Slot, Index, int, bytes]:
+    return (snapshot.slot, snapshot.index, snapshot.size, snapshot.hash) if snapshot else _NO_SNAPSHOT
 
 
 class _Heard(NamedTuple):
@@ -234,15 +248,10 @@ class Transfer:
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
 
     def _tell(self, to: tuple[ReplicaId, ...], reads: tuple[bytes, ...] = ()) -> None:
-        held = self.store.held
-        misread = self.misread.found if self.misread else None
-        offered = (held[0].slot, held[0].index, held[0].size, held[0].hash) if held else (0, 0, 0, b"")
-        self._channel.send(
-            to,
-            CODEC.encode(
-                Offer(self._applied(), *offered, self.store.proven, not self._ordering.writable, reads, misread)
-            ),
-        )
+        store, misread = self.store, self.misread.found if self.misread else None
+        newest, trusted = _described(next(iter(store.held), None)), _described(store.trusted)
+        offer = Offer(self._applied(), *newest, store.proven, not self._ordering.writable, reads, misread, trusted)
+        self._channel.send(to, CODEC.encode(offer))
 
     def _on_offer(self, sender: ReplicaId, offer: Offer) -> None:
         before = self._heard.get(sender)
@@ -301,11 +310,10 @@ class Transfer:
     async def _fetch_for_ever(self) -> None:
         while True:
             self._news.clear()
-            source = self._source()
-            if source is None:
+            if (choice := self._choice()) is None:
                 await self._news.wait()
                 continue
-            offer = self._heard[source].offer
+            source, offer = choice
             try:
                 snapshot = await self._fetch(source, offer)
             except (Misbehaviour, StorageBroken, OSError) as error:
@@ -318,24 +326,28 @@ class Transfer:
             finally:
                 self._partial = None
 
-    def _source(self) -> ReplicaId | None:
-        """Return the peer whose snapshot is to be fetched now, if any."""
+    def _choice(self) -> tuple[ReplicaId, Offer] | None:
+        """Return the snapshot that is to be fetched now, if any, and from whom."""
         now = self._loop.time()
-        worth = [
-            (heard.offer.slot, peer)
+        offers = [
+            (peer, heard.offer)
             for peer, heard in self._heard.items()
             if self._lately(heard)
             and now - self._failed_at.get(peer, -limits.SNAPSHOT_HEARD_SECONDS) >= limits.SNAPSHOT_HEARD_SECONDS
-            and self._worth(heard.offer)
         ]
-        return max(worth, default=(0, None))[1]
+        trusted = ((peer, offer.of_trusted()) for peer, offer in offers)
+        worth = [(peer, offer) for peer, offer in trusted if self._is_needed(offer) or self._saves_time(offer)]
+        if not worth and self._heard.keys() >= {*self._channel.peers()}:  # else a proven one may be offered yet
+            worth = [(peer, offer) for peer, offer in offers if self._is_needed(offer)]
+        return max(worth, key=lambda one: (one[1].slot, one[0]), default=None)
 
-    def _worth(self, offer: Offer) -> bool:
+    def _is_needed(self, offer: Offer) -> bool:
+        return self._newest_slot() < self._needed <= offer.slot and offer.snapshot not in self.store.doubted
+
+    def _saves_time(self, offer: Offer) -> bool:
         held = self.store.held
-        newest, reached = (held[0].slot, max(held[0].index, self._applied())) if held else (0, self._applied())
-        if not offer.snapshot or offer.slot <= newest or offer.snapshot in self.store.doubted:
-            return False
-        return newest < self._needed <= offer.slot or self._beats_replay(offer.index, offer.size, reached)
+        reached = max(held[0].index if held else 0, self._applied())
+        return offer.slot > self._newest_slot() and self._beats_replay(offer.index, offer.size, reached)
 
     def _beats_replay(self, index: Index, size: int, applied: Index) -> bool:
         """As `beats_replay`; but the log is the safer way before a drill has passed, or after a restore has failed."""
@@ -406,7 +418,8 @@ class Transfer:
         for peer, heard in self._heard.items():
             if not self._lately(heard):
                 continue
-            while (hash_ := requests.next(peer, now, whole=heard.offer.snapshot == snapshot)) is not None:
+            whole = snapshot in (heard.offer.snapshot, heard.offer.of_trusted().snapshot)
+            while (hash_ := requests.next(peer, now, whole=whole)) is not None:
                 self._channel.send((peer,), CODEC.encode(AskChunk(snapshot, hash_)))
 
     async def _take(self, requests: ChunkRequests, partial: Partial, sender: ReplicaId, answer: Answer) -> None:

@@ -370,6 +370,12 @@ class SnapshotStore:
         """Of the newest snapshot here that is proven; 0 if there is none."""
         return next((snapshot.index for snapshot in self.held if snapshot.slot <= self.proven), 0)
 
+    @property
+    def trusted(self) -> Snapshot | None:
+        """The newest that is proven. The one where the log starts was, though a restart has forgotten that."""
+        last = max(self.proven, self.log_start())
+        return next((snapshot for snapshot in self.held if snapshot.slot <= last), None)
+
     def newest_sound(self) -> Snapshot | None:
         """Return the newest snapshot after all of it was verified; damaged ones are set aside."""
         for snapshot in self.held:
