@@ -159,7 +159,7 @@ def test_a_deploy_takes_its_own_state_from_a_copy_that_has_parted(tmp_path: Path
         store.close()
         made(SnapshotStore(home / "data" / "snapshots", cluster.cluster), 1, state, cluster=cluster.cluster)
         (home / "app").mkdir()
-    directory.admit(cluster, Version(["two"], {}))
+    directory.admit(cluster, Version(["two"], {}), contract=True)
     assert sorted(str(app.relative_to(tmp_path)) for app in tmp_path.rglob("app")) == [
         "before-1/r2/app",
         "r1/app",
@@ -186,6 +186,16 @@ def test_a_contract_copy_that_wrote_to_its_working_directory_loses_no_file(tmp_p
     assert files == (["state-1/app/db", "state-1/place/app.log"] if written else ["app/db"])
     assert not (home / "place").exists()
     assert len(directory.warnings) == written
+
+
+def test_a_run_in_another_mode_leaves_no_index_without_its_files(tmp_path: Path) -> None:
+    """It may be ended at once, for somebody has forgotten `--state contract`."""
+    directory = RunDirectory(tmp_path)
+    cluster = directory.admit(directory.cluster(1, "sync", "paxos"), Version(["one"], {}), contract=True)
+    for name in ("app", "place"):
+        (directory.replica("r1") / name).mkdir(parents=True)
+    directory.admit(cluster, Version(["two"], {}), keep_log=True)
+    assert not any(directory.replica("r1").iterdir())
 
 
 @pytest.mark.parametrize(
@@ -266,7 +276,7 @@ def test_a_service_is_restored_if_another_version_has_run_since_the_snapshot(tmp
     store.close()
     made(SnapshotStore(data / "snapshots", cluster.cluster), 1, cluster=cluster.cluster, version=one.digest)
     own.mkdir()
-    cluster = directory.admit(cluster, two)
+    cluster = directory.admit(cluster, two, contract=True)
     assert own.exists()
     directory.admit(cluster, one, keep_log=keep_log, contract=True)
     assert not own.exists()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import shutil
 from pathlib import Path
 
 import msgspec
@@ -13,7 +14,8 @@ from tests.replica.three import ONE, THREE, TWO, Three, digest_of
 from outlive import limits
 from outlive.durable import replace_file
 from outlive.ops.view import doubts
-from outlive.replica import majority
+from outlive.replica import kept_ledger, majority
+from outlive.replica.answers import NOISE
 from outlive.replica.letters import letter
 from outlive.replica.majority import Majority, MajorityOptions, Trouble
 from outlive.replica.notes import Resume, SetAside
@@ -57,6 +59,18 @@ async def test_a_wrong_answer_of_an_earlier_life_is_remembered(tmp_path: Path) -
     assert again.wrong_at == 2
 
 
+async def test_a_rescue_right_after_a_kill_keeps_the_answers_that_have_left(tmp_path: Path) -> None:
+    """Without them the request that failed is executed, and takes the id of the next one."""
+    three = Three(tmp_path, 2)
+    for me in (ONE, TWO):
+        three.answer(me, 1, status=500)
+        three.answer(me, 2)
+    await until(lambda: three.views[ONE].agreement.may_leave == 2)
+    left = shutil.copytree(tmp_path / "r1", tmp_path / "killed" / "r1")
+    majority.forget_lost_answers(2, (), left, NOISE)
+    assert Three(left.parent, 2).views[ONE].agreement.is_agreed_failure(1)
+
+
 async def test_the_first_wrong_answer_counts(tmp_path: Path) -> None:
     """A service that got no further than between two of them holds something else all the same."""
     view = Three(tmp_path, 1).views[THREE]
@@ -79,8 +93,34 @@ async def test_that_a_copy_differs_is_kept_as_soon_as_the_disk_takes_it(
 
     monkeypatch.setattr(majority, "replace_file", replace)
     three.views[THREE].differs_since(2)
-    await until(lambda: (tmp_path / "r3" / "wrong").exists())
+    await until(lambda: (tmp_path / "r3" / "wrong").read_bytes())
     assert three.start(THREE).wrong_at == 2
+
+
+def no_room(*what: object) -> None:
+    raise OSError(errno.ENOSPC, "No space left on device")
+
+
+async def test_a_full_disk_does_not_make_a_copy_forget_that_it_differs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The same disk ends the sidecar before there is room again."""
+    three = Three(tmp_path, 2)
+    monkeypatch.setattr(majority, "replace_file", no_room)
+    three.views[THREE].differs_since(2)
+    assert three.start(THREE).wrong_at == majority.HALF_BUILT
+
+
+@pytest.mark.parametrize("full", [False, True])
+async def test_a_refusal_of_a_service_that_keeps_its_state_is_on_disk_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, full: bool
+) -> None:
+    three, synced = Three(tmp_path, 2), list[Path]()
+    three.views[THREE].agreement.keeps_each_answer = True
+    three.answer(THREE, 1)
+    monkeypatch.setattr(kept_ledger, "fsync_path", no_room if full else synced.append)
+    three.answer(THREE, 2, status=429)
+    assert (synced, three.views[THREE].wrong_at) == (([], 2) if full else ([tmp_path / "r3" / "ledger"], 0))
 
 
 async def test_a_split_is_reported_by_those_far_ahead_of_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

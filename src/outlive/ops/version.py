@@ -156,6 +156,8 @@ def drop_place(home: Path, old_project: Path, *, contract: bool) -> str:
     files that are gone.
     """
     place = home / "place"
+    if not contract:
+        remove_tree(home / "app")  # the next run may be in `contract` again, before this one has emptied it
     if not (contract and place.exists() and (strays := Place(place, old_project).strays())):
         remove_tree(place)
         return ""

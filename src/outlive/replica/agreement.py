@@ -279,9 +279,10 @@ class Agreement:
         """Learn that it knows of all answers it gave to commands after `until`."""
         self._ledger.bound_forgotten(until)
 
-    def secure(self) -> None:
-        """Have the disk know how far answers are agreed. A start from a later snapshot would drop them all."""
+    def secure(self) -> bool:
+        """Have the disk know all answers, and how far they are agreed; say whether it does."""
         self._ledger.secure(self.agreed)
+        return not self._ledger.urgent
 
     def close(self) -> None:
         """Be silent, and have all reach the disk."""
@@ -423,7 +424,7 @@ class Agreement:
             if self._told < self._ledger.last:  # that was more than a message holds
                 self._flush_soon(more=True)
         if self.confirmed > before:
-            self._ledger.keep(self.agreed)  # what leaves may rest on this copy's own answers
+            self._ledger.mark(self.agreed)  # what leaves may rest on this copy's own answers
             self.on_agreed()
 
     def _next_agreed(self) -> bytes:

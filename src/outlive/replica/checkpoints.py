@@ -181,7 +181,7 @@ class Checkpoints:
             if stretch != self._applier.stretch or self._halted or self.is_dying():
                 await asyncio.to_thread(writer.abandon)
                 return None
-            self._agreement.secure()
+            self._agreement.secure()  # or a start from this snapshot would drop the answers before it
             manifest = Manifest(self._cluster, self._driver.name, facts, service, chunks, self.version, samples)
             drops = self._store.drops
             snapshot = await asyncio.to_thread(writer.commit, manifest)

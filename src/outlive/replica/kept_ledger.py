@@ -50,7 +50,7 @@ class KeptLedger(Ledger):
     def __init__(self, path: Path, kind: bytes, *, first_life: bool) -> None:
         super().__init__(1)
         self.agreed_at_start: Index = 0
-        """All is agreed up to here, as far as the file tells; that is written up to a second late."""
+        """All is agreed up to here, as far as the file tells."""
         self.forgotten_until: Index | None = 0 if first_life else None
         """This copy may have answered commands up to here and not know it; None while it is not known how far."""
         self._path = path
@@ -119,10 +119,10 @@ class KeptLedger(Ledger):
             self._changed = None
 
     def mark(self, agreed: Index) -> None:
-        """As `keep`, but write `agreed` for its own sake: digests of another kind are only kept up to there."""
+        """As `keep`, but write `agreed` for its own sake. A rescue keeps only the digests up to there."""
         if agreed != self._marked:
             self._marked, self._changed = agreed, self._changed or self.last + 1
-            self.keep(agreed)
+        self.keep(agreed)
 
     def secure(self, agreed: Index) -> None:
         """As `keep`, but write `agreed` for its own sake, and wait for the disk."""

@@ -18,7 +18,7 @@ from typing import NamedTuple
 import structlog
 
 from outlive import limits
-from outlive.durable import replace_file
+from outlive.durable import fsync_path, replace_file
 from outlive.errors import StorageBroken
 from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement, WrongAnswer
@@ -139,11 +139,9 @@ class Majority:
         self._open: deque[Answered] = deque()
         """This copy's answers that are not agreed yet."""
         self._wrong = directory / "wrong"
-        self._wrong_at = self._wrong_kept = 0
+        self._wrong_at = self._wrong_kept = _read_mark(self._wrong)
         self._marked_at: Index = 0
         """The last command for which `before_sending` has set `wrong_at`."""
-        with contextlib.suppress(FileNotFoundError, ValueError):
-            self._wrong_at = self._wrong_kept = int(self._wrong.read_text())
         self._loop = asyncio.get_running_loop()
         self._stood_at = self._loop.time()
         """When the service was started, or its state was put in."""
@@ -207,6 +205,16 @@ class Majority:
         self.agreement.record(index, answer, more=more)
         if index == self._marked_at == self._wrong_at and not self.agreement.differs:
             self.differs_no_more()
+        if self.agreement.keeps_each_answer and surely_failed(answer) and index > self.agreement.agreed:
+            self._secure_failure(index)
+
+    def _secure_failure(self, index: Index) -> None:
+        """Have the disk know of a failure before a service that keeps its own state gets the next command.
+
+        It may be the only copy that failed. After a power cut its last index would pass for proof that it has this one.
+        """
+        if not self.agreement.secure():
+            self.differs_since(index)
 
     @property
     def may_be_lost(self) -> str:
@@ -312,6 +320,11 @@ class Majority:
         except OSError as error:
             log.error("that this copy differs can't be kept", file=str(self._wrong), why=error.strerror)
             self._loop.call_later(limits.REPROPOSE_SECONDS, self._keep_wrong)
+            if self._wrong_at:
+                with contextlib.suppress(OSError):  # an empty file needs no room, and a full disk may end the sidecar
+                    self._wrong.write_bytes(b"")
+                    self._wrong_kept = HALF_BUILT
+                    fsync_path(self._wrong)
 
     def _on_split(self, index: Index) -> None:
         """Commit this copy to its answer, so that the log can tell that no majority has one."""
@@ -352,6 +365,15 @@ def forget_lost_answers(chosen: Index, voted: Iterable[bytes], directory: Path, 
     """
     (directory / _REPORTS).unlink(missing_ok=True)  # they were promises to replicas that are gone
     cut_file(directory / _LEDGER, AnswerDigest(noise).kind, chosen, voted)
+
+
+def _read_mark(file: Path) -> Index:
+    try:
+        return int(file.read_text())
+    except FileNotFoundError:
+        return 0
+    except ValueError:
+        return HALF_BUILT  # there was no room to say since when
 
 
 def _parted(index: Index) -> StorageBroken:
