@@ -181,7 +181,7 @@ def test_completion_knows_the_replicas(home: Path) -> None:
 def test_a_sidecar_does_not_load_the_command_line() -> None:
     """It runs for months beside every replica."""
     script = (
-        "import sys; sys.argv = ['outlive', 'sidecar', '--config', 'none.toml']\n"
+        "import sys; sys.argv = ['outlive', 'sidecar', '--config', 'none.toml', '--has-run']\n"
         "import outlive.ops.cli, outlive.ops.sidecar, atexit, json\n"
         "unwanted = lambda: [name for name in ('typer', 'outlive.ops.commands') if name in sys.modules]\n"
         "atexit.register(lambda: print(json.dumps(unwanted())))\n"

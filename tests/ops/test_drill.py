@@ -51,17 +51,17 @@ def test_a_stand_in_has_a_port_and_places_of_its_own(tmp_path: Path) -> None:
     living = drilled(
         tmp_path, [f"{place}/app", "--listen=:3001", "--size=30010", own], env={"DB": f"{own}/db", "AT": ":3001"}
     )
-    hooks = SnapshotConfig(driver="command", capture=["get", "localhost:3001"], restore=["put", f"{own}/x"])
+    hooks = SnapshotConfig(driver="command", capture=["get", "myhost:3001"], restore=["put", f"{own}/x"])
     living = msgspec.structs.replace(living, snapshot=hooks)
     home = tmp_path / "drill"
     told = drill.stand_in_config(living, home)
     port = told.app.address.removeprefix("127.0.0.1:")
     assert port not in ("3001", told.client.removeprefix("127.0.0.1:"))
     assert told.app.command == [f"{home}/place/app", "--listen=:{port}", "--size=30010", str(home / "app")]
-    assert told.app.env == {"DB": f"{home}/app/db", "AT": f":{port}", "OUTLIVE_REPLICA": "drill"}
+    assert told.app.env == {"DB": f"{home}/app/db", "AT": ":{port}", "OUTLIVE_REPLICA": "drill"}
     assert (told.app.place, told.app.state_dir, told.data_dir) == (f"{home}/place", f"{home}/app", str(home))
     assert told.app.template == living.app.template
-    assert (told.snapshot.capture, told.snapshot.restore) == (["get", "localhost:{port}"], ["put", f"{home}/app/x"])
+    assert (told.snapshot.capture, told.snapshot.restore) == (["get", "myhost:{port}"], ["put", f"{home}/app/x"])
     file = tmp_path / "stand-in.toml"
     file.write_text(dump(told))
     assert load_sidecar(file) == told
@@ -72,6 +72,7 @@ def test_a_stand_in_has_a_port_and_places_of_its_own(tmp_path: Path) -> None:
     [
         *("app --port 3001", "app --http-port=3001", "app -p3001", "java -Dserver.port=3001", "env APP_PORT=3001 app"),
         *("app -b 0.0.0.0:3001", "app -b [::1]:3001", "app http://$HOST:3001/", "python -m http.server 3001"),
+        *("serve -l 3001", "app --listen=3001", "env PGPORT=3001 app", "socat TCP-LISTEN:3001", "app -b :3001"),
     ],
 )
 def test_a_port_that_is_spelled_out_leads_to_the_stand_in(tmp_path: Path, line: str) -> None:
@@ -82,7 +83,14 @@ def test_a_port_that_is_spelled_out_leads_to_the_stand_in(tmp_path: Path, line: 
 
 @pytest.mark.parametrize(
     "line",
-    ["app --max-items=3001", "app --timeout 3001", "app --report 3001", "app http://db:3001/", "app shop-3001/a"],
+    [
+        "app --max-items=3001",
+        "app --timeout 3001",
+        "app --report 3001",
+        "app http://db:3001/",
+        "app shop-3001/a",
+        'app {"max":3001}',
+    ],
 )
 def test_a_number_that_only_equals_the_port_is_left_alone(tmp_path: Path, line: str) -> None:
     """A stand-in with another limit comes to another state, and that would stop all writes."""

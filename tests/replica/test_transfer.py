@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import random
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
@@ -117,7 +118,8 @@ async def test_a_snapshot_that_no_drill_has_compared_is_not_taken_where_one_has(
     await cluster.trimmed(1, 2)
     for copy in cluster.up.values():
         start = copy.ordering.base.slot
-        copy.store.proven, copy.store.log_start = 0 if restarted else start, lambda start=start: start  # type: ignore[misc]
+        copy.store.proven = 0 if restarted else start
+        copy.store.log_start = functools.partial(int, start if restarted else 0)
     proven = max(copy.ordering.base.slot for copy in cluster.up.values())
     late = behind(cluster, 3)
     late.run()

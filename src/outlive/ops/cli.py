@@ -37,10 +37,10 @@ def main() -> None:
 
 def _dispatch(arguments: list[str]) -> int:
     match arguments:
-        case ["sidecar", "--config", file]:
+        case ["sidecar", "--config", file, *flags] if flags in ([], ["--has-run"]):
             from outlive.ops.sidecar import main as be_sidecar
 
-            return be_sidecar(Path(file))
+            return be_sidecar(Path(file), has_run=bool(flags))
         case _:
             from outlive.ops.commands import run_command
 

@@ -126,7 +126,7 @@ def service(config: SidecarConfig, *, presumed_fresh: bool, processes: Processes
 
     return ChildService(
         with_port(app.command, app.address),
-        child_environment(agreed_environment(config) | dict(app.env)),
+        _environment(config),
         app.address,
         before_exec,
         place(config),
@@ -154,7 +154,7 @@ def driver(config: SidecarConfig) -> StateDriver | None:
     if snapshot.driver == "http":
         return HttpDriver(app.address, snapshot.get, snapshot.put)
     if snapshot.driver == "command":
-        environment = child_environment(agreed_environment(config) | dict(app.env))
+        environment = _environment(config)
         processes = processes_of(Path(config.data_dir))
         if app.command is None:
             processes.kill()  # hooks of an earlier sidecar; where we start the service, that ends them
@@ -162,6 +162,11 @@ def driver(config: SidecarConfig) -> StateDriver | None:
         capture, restore = with_port(snapshot.capture, app.address), with_port(snapshot.restore, app.address)
         return CommandDriver(capture, restore, environment, processes, directory, enter)
     return None
+
+
+def _environment(config: SidecarConfig) -> dict[str, str]:
+    own = dict(zip(config.app.env, with_port(config.app.env.values(), config.app.address), strict=True))
+    return child_environment(agreed_environment(config) | own)
 
 
 def agreed_environment(config: SidecarConfig) -> dict[str, str]:

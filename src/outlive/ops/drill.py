@@ -24,7 +24,6 @@ from outlive.config import SidecarConfig
 from outlive.ops import ports
 from outlive.ops.mounts import HOME
 from outlive.ops.procs import die_with_parent, give_way
-from outlive.ops.project import with_port
 from outlive.replica.drill import Stage
 from outlive.replica.processes import signal_name
 from outlive.replica.stand_in import DrillReport
@@ -33,8 +32,8 @@ from outlive.strict_toml import dump
 SETTINGS, REPORT = "stand-in.toml", "report.json"
 _BEFORE_A_PORT = "|".join(
     (
-        r"(?:localhost|127\.0\.0\.1|0\.0\.0\.0|\[::1?\]|HOST\}?|(?<![\w.\]-])):",  # an address of this machine
-        r"(?:(?<![A-Za-z])(?:port|PORT)|Port|(?<![\w-])-p)[= \0]?",  # an option or a variable
+        r"(?:localhost|127\.\d+\.\d+\.\d+|0\.0\.0\.0|\[::1?\]|HOST\}?|(?<![^ =\0])):",  # an address of this machine
+        r"(?:(?<![A-Za-z])port|Port|(?<![A-Z])(?:PG)?PORT|(?i:listen)|(?<![\w-])-[lpP])[=: \0]?",  # by its name
         r"(?:^|[ \0])(?!-)[^ \0]+[ \0]",  # a word that is no option, as in `http.server 3000`
     )
 )
@@ -112,16 +111,17 @@ def stand_in_config(config: SidecarConfig, home: Path) -> SidecarConfig:
     assert app.place is not None
     seen = HOME if app.home else home
     place, state_dir = str(seen / "place"), None if app.state_dir is None else str(seen / "app")
-    address = f"{ports.HOST}:{free.app}"
-    moved = _moving(split_address(app.address)[1], {app.place: place, app.state_dir: state_dir})
-    variables = with_port(moved([f"{name}={value}" for name, value in app.env.items()]), address)
+    (host, port), places = split_address(app.address), {app.place: place, app.state_dir: state_dir}
+    moved = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}", port, places)
+    hook = _moving(r"(?<![\d./-])", port, places)  # one that is missed would put an old state into the living copy
+    variables = moved([f"{name}={value}" for name, value in app.env.items()])
     return msgspec.structs.replace(
         config,
         data_dir=str(home),
         client=f"{ports.HOST}:{free.client}",  # where nobody listens: what it asks for in passing must not be ordered
         app=msgspec.structs.replace(
             app,
-            address=address,
+            address=f"{ports.HOST}:{free.app}",
             command=moved(app.command or ()),
             env=dict(variable.split("=", 1) for variable in variables) | {"OUTLIVE_REPLICA": home.name},
             start_seconds=limits.DRILL_SILENCE_SECONDS_MAX,
@@ -129,13 +129,13 @@ def stand_in_config(config: SidecarConfig, home: Path) -> SidecarConfig:
             place=place,
             home=None if app.home is None else str(home),
         ),
-        snapshot=msgspec.structs.replace(snapshot, capture=moved(snapshot.capture), restore=moved(snapshot.restore)),
+        snapshot=msgspec.structs.replace(snapshot, capture=hook(snapshot.capture), restore=hook(snapshot.restore)),
     )
 
 
-def _moving(port: int, places: dict[str | None, str | None]) -> Callable[[Sequence[str]], list[str]]:
-    """Return what has words lead to a stand-in where they name the `port` or the places of the living copy."""
-    own = re.compile(rf"({_BEFORE_A_PORT}){port}(?![\w.-])")
+def _moving(before: str, port: int, places: dict[str | None, str | None]) -> Callable[[Sequence[str]], list[str]]:
+    """Return what has words lead to a stand-in: by its `places`, and by `{port}` for a `port` that follows `before`."""
+    own = re.compile(rf"({before}){port}(?![\w.-])")
 
     def moved(words: Sequence[str]) -> list[str]:
         text = "\0".join(words)

@@ -181,6 +181,8 @@ class Drill:
     async def _carry_out(self, start: Snapshot, end: Snapshot) -> None:
         await asyncio.to_thread(remove_tree, self._stage.home)  # a stand-in that was killed has left its state there
         await asyncio.to_thread(_lay_out, self._work, start, end)
+        if end.slot not in self._taken:
+            self._transfer.discard(end)  # or this copy would begin with it after a crash, though the peer has parted
         if await self._copy_log(start.slot, self._ordering.status().point):
             self._judge(self.review(await self._stage.perform(), end), start, end)
         await asyncio.to_thread(remove_tree, self._stage.home)

@@ -193,6 +193,13 @@ class Transfer:
             self._came.clear()
             await self._came.wait()
 
+    def discard(self, snapshot: Snapshot) -> None:
+        """Remove a snapshot that was only fetched to be compared, and ask for it no more."""
+        if self._ordering.base.slot < snapshot.slot <= self._ordering.status().point:
+            self.store.remove(snapshot)
+            if self._needed <= snapshot.slot:
+                self._needed = 0
+
     def log_is_coming(self) -> bool:
         """Say whether the log ends before the newest snapshot here, and is the way to get there.
 
@@ -328,18 +335,14 @@ class Transfer:
 
     def _choice(self) -> tuple[ReplicaId, Offer] | None:
         """Return the snapshot that is to be fetched now, if any, and from whom."""
-        now = self._loop.time()
-        offers = [
-            (peer, heard.offer)
-            for peer, heard in self._heard.items()
-            if self._lately(heard)
-            and now - self._failed_at.get(peer, -limits.SNAPSHOT_HEARD_SECONDS) >= limits.SNAPSHOT_HEARD_SECONDS
-        ]
+        offers = [(peer, heard.offer) for peer, heard in self._heard.items() if self._lately(heard)]
         trusted = ((peer, offer.of_trusted()) for peer, offer in offers)
         worth = [(peer, offer) for peer, offer in trusted if self._is_needed(offer) or self._saves_time(offer)]
         if not worth and self._heard.keys() >= {*self._channel.peers()}:  # else a proven one may be offered yet
             worth = [(peer, offer) for peer, offer in offers if self._is_needed(offer)]
-        return max(worth, key=lambda one: (one[1].slot, one[0]), default=None)
+        since = self._loop.time() - limits.SNAPSHOT_HEARD_SECONDS
+        rested = [(peer, offer) for peer, offer in worth if self._failed_at.get(peer, since) <= since]
+        return max(rested, key=lambda one: (one[1].slot, one[0]), default=None)
 
     def _is_needed(self, offer: Offer) -> bool:
         return self._newest_slot() < self._needed <= offer.slot and offer.snapshot not in self.store.doubted

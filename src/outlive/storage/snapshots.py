@@ -502,6 +502,12 @@ class SnapshotStore:
             self._held = tuple(one for one in self._held if one.hash in pinned)
         return not self._held
 
+    def remove(self, snapshot: Snapshot) -> None:
+        """Remove one that is sound, and not needed."""
+        with self._lock:
+            self._held = tuple(other for other in self._held if other is not snapshot)
+            snapshot.path.unlink(missing_ok=True)
+
     def quarantine(self, snapshot: Snapshot, why: str) -> None:
         """Never use this one again; the file stays for whoever wants to look, until the next one is set aside."""
         log.error("snapshot set aside", name=snapshot.path.name, why=why)
