@@ -253,3 +253,18 @@ def test_a_second_link_to_the_replicated_files_leads_to_the_working_copy(tmp_pat
     (root / "public" / "uploads").symlink_to(volume / "uploads")
     Project(root, large=False, files=root / "store").copy(tmp_path / "place")
     assert (tmp_path / "place" / "public" / "uploads").resolve() == tmp_path / "work" / "uploads"
+
+
+def test_the_right_to_execute_and_empty_directories_belong_to_a_version(tmp_path: Path) -> None:
+    root = tmp_path / "mine"
+    for name in ("archive", ".idea"):
+        (root / name).mkdir(parents=True)
+    (root / "hook").touch(0o755)
+    before = Project(root, large=False).copy(tmp_path / "copy")
+    (root / "hook").chmod(0o700)
+    assert Project(root, large=False).copy(tmp_path / "copy") == before
+    (root / "hook").chmod(0o600)
+    for name in ("archive", ".idea"):
+        (root / name).rmdir()
+    after = Project(root, large=False).copy(tmp_path / "copy")
+    assert {name for name in before if before[name] != after.get(name)} == {"archive/", "hook"}

@@ -110,6 +110,16 @@ def test_a_lone_founder_that_loses_its_disk_begins_no_second_log(start: Callable
     assert start("--replicas", "1", "--fresh").wait(all_in("ready"))
 
 
+def test_a_newcomer_inherits_nothing_from_an_earlier_replica_of_its_name(start: Callable[..., Running]) -> None:
+    """After a rescue the name may be given again. A `contract` service would tell an index of the other log."""
+    run = start("--replicas", "1")
+    run.wait(all_in("ready"))
+    (run.directory.replica("r2") / "app").mkdir(parents=True)
+    (run.directory.replica("r2") / "app" / "db").touch()
+    assert run.ask("/members", "POST")["name"] == "r2"
+    assert (run.directory.path / "former-r2-1" / "app" / "db").exists()
+
+
 @pytest.mark.parametrize(("members", "founders"), [([1, 2, 3, 4], [1, 2, 3]), ([1, 4, 5], [])])
 def test_the_founders_that_are_left_found_nothing(tmp_path: Path, members: list[int], founders: list[int]) -> None:
     """r1 may never have come up before the others were replaced."""

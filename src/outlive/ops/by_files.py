@@ -69,10 +69,10 @@ class ByFiles:
         self._leaving = Leaving(MeshChannel(mesh, Channel.LEAVING))
         mesh.subscribe(Channel.LEAVING, self._leaving.on_message)
         self._reach = Reach(lambda: copy.mirror.reign, copy.welcome)
-        address, home, root = config.app.address, Path(files.work).parent, Path(files.project).absolute()
+        home, root = Path(files.work).parent, Path(files.project).absolute()
         place = files.shown or config.app.place or str(root)
         self._hatch = Hatch(
-            data_dir, copy.errands, lambda words: with_port(own_words(words, home, root, place), address)
+            data_dir, copy.errands, lambda words: with_port(own_words(words, home, root, place), config.app.address)
         )
         # A client takes two descriptors, and two peers may bring as many. A quarter is left for the files.
         clients = min(config.http.connections_max, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 8)

@@ -20,6 +20,7 @@ import hashlib
 import os
 import re
 import shutil
+import stat
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
@@ -111,9 +112,10 @@ class Project:
                     directories.append((source, to / name))
                 else:
                     shutil.copy2(source, to / name)
-                    with (to / name).open("rb") as file:
-                        digests[_shown(name)] = hashlib.file_digest(file, "sha256").hexdigest()
+                    digests[_shown(name)] = _digest(to / name)
             for source, copy in reversed(directories):
+                if not any(copy.iterdir()):  # a service may store only where it finds the directory
+                    digests[f"{_shown(str(copy.relative_to(to)))}/"] = "empty"
                 shutil.copymode(source, copy)  # only now: it may forbid to write there
         except OSError as error:
             raise _unreadable(error) from error
@@ -263,6 +265,13 @@ def _without_link(path: str, root: Path) -> str:
     """A project is often named by a link, as in /srv/app/current. What is in /proc leads elsewhere for the service."""
     rest = None if path.startswith(("/proc/", "/dev/")) else below(path, str(root))
     return path if rest is None else f"{root}{rest}"
+
+
+def _digest(path: Path) -> str:
+    """Of all its rights only that to execute counts: the others depend on who has checked it out."""
+    with path.open("rb") as file:
+        contents = hashlib.file_digest(file, "sha256").hexdigest()
+    return f"{contents}, executable" if path.stat().st_mode & stat.S_IXUSR else contents
 
 
 def own_words(words: Iterable[str], home: Path, root: Path, place: str) -> list[str]:

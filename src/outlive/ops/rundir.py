@@ -16,7 +16,6 @@ nothing that may vote again, so what comes after it in the same directory is a n
 from __future__ import annotations
 
 import fcntl
-import itertools
 import os
 import shutil
 import uuid
@@ -36,6 +35,7 @@ from outlive.ops.version import (
     newest_snapshot,
     requests_at_stake,
     share_agreed_snapshot,
+    unused,
 )
 from outlive.replica.difference import Difference
 from outlive.storage import Identity
@@ -299,7 +299,7 @@ class RunDirectory:
 
     def _copy_logs(self, cluster: ClusterInfo, replicas: list[Stopped]) -> Path:
         """Return a new data directory with the same logs."""
-        to = next(path for number in itertools.count(1) if not (path := self.path / f"before-{number}").exists())
+        to = unused(self.path, "before")
         try:
             for replica in (replica for replica in replicas if replica.directory.exists()):
                 shutil.copytree(replica.directory, to / replica.directory.relative_to(self.path))
@@ -310,6 +310,19 @@ class RunDirectory:
             what = f"the logs of the version before can't be kept: {error} - {to}"
             raise StorageBroken(what, "make room, and start again") from error
         return to
+
+    def vacate(self, name: str) -> None:
+        """Move aside what an earlier replica of a newcomer's name has left. Raises StorageBroken.
+
+        A rescue, or a backup that is put back, may forget that the name was given. Its state is of another log.
+        """
+        home = self.replica(name)
+        if any((home / part).exists() for part in ("data", "app", "place")):
+            try:
+                home.rename(unused(self.path, f"former-{name}"))
+            except OSError as error:
+                raise StorageBroken(f"can't be moved aside: {error.strerror} - {home}", "empty it") from error
+            fsync_path(self.path)
 
     def remember(self, cluster: ClusterInfo) -> None:
         """Record who belongs to the cluster."""

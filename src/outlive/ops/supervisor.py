@@ -24,7 +24,6 @@ import msgspec
 
 from outlive import limits
 from outlive.config import RunConfig, SidecarConfig
-from outlive.durable import remove_tree
 from outlive.errors import OutliveError
 from outlive.files.own import claim, refuse_without_room
 from outlive.intercept.server import HttpServer
@@ -37,7 +36,7 @@ from outlive.ops.mounts import HOME, OWN, may_mount
 from outlive.ops.ports import HOST, PortPlan, ReplicaPorts
 from outlive.ops.project import Project
 from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo
-from outlive.ops.version import Version
+from outlive.ops.version import Version, replace_project
 from outlive.ops.view import Display
 from outlive.ops.waiting import Waiting
 from outlive.replica.processes import processes_of
@@ -81,8 +80,8 @@ class Supervisor:
         version = Version(run.command, self._project.copy(draft))
         self._run, self._directory, self._display = run, directory, display
         self._cluster = self._admit(cluster, version, keep_log=keep_log)
-        remove_tree(directory.project)
-        draft.rename(directory.project)
+        homes = map(directory.replica, directory.replica_names())
+        replace_project(directory.project, draft, homes, contract=run.state == "contract")
         self._shared_port = ports.reserve(plan.front)
         self._front = plan.front
         self.configs = {f"r{c.replica}": c for c in sidecar_configs(run, plan, self._cluster, directory, self._project)}
@@ -177,6 +176,7 @@ class Supervisor:
     def expect(self, number: int) -> SidecarConfig:
         """Put a newcomer on record, and return its settings."""
         peers = {key: address for config in self.configs.values() for key, address in config.peers.items()}
+        self._directory.vacate(f"r{number}")
         each = ports.pick()
         config = sidecar_config(
             self._run,

@@ -13,7 +13,7 @@ import hashlib
 import itertools
 import shlex
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -149,6 +149,11 @@ class Stopped(NamedTuple):
             store.close()
 
 
+def unused(directory: Path, stem: str) -> Path:
+    """Return the first of `stem-1`, `stem-2` and so on that is not there."""
+    return next(path for number in itertools.count(1) if not (path := directory / f"{stem}-{number}").exists())
+
+
 def drop_place(home: Path, old_project: Path, *, contract: bool) -> str:
     """Have a replica's service run the new code. A `contract` service would go on in its old place.
 
@@ -161,12 +166,27 @@ def drop_place(home: Path, old_project: Path, *, contract: bool) -> str:
     if not (contract and place.exists() and (strays := Place(place, old_project).strays())):
         remove_tree(place)
         return ""
-    kept = next(path for number in itertools.count(1) if not (path := home / f"state-{number}").exists())
+    kept = unused(home, "state")
     kept.mkdir()
     for own in filter(Path.exists, (home / "app", place)):  # the place last: it tells that this is to be done
         own.rename(kept / own.name)
     fsync_path(home)
     return f"the service wrote {strays[0]} to its working directory, so it is rebuilt; its old state is in {kept}"
+
+
+def replace_project(project: Path, draft: Path, homes: Iterable[Path], *, contract: bool) -> None:
+    """Put a new copy of the project in the place of the last. Raises StorageBroken.
+
+    Hidden directories may have changed without a new version, and a `contract` service keeps its working directory.
+    """
+    try:
+        for home in homes:
+            Place(home / "place", project, lasting=contract).follow(draft)
+    except OSError as error:
+        what = f"a working directory can't be brought up to date: {error.strerror} - {error.filename}"
+        raise StorageBroken(what, "mend that, and start again") from error
+    remove_tree(project)
+    draft.rename(project)
 
 
 def newest_snapshot(replicas: Sequence[Stopped]) -> Snapshot | None:

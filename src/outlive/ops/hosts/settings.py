@@ -18,14 +18,14 @@ import structlog
 
 from outlive.addresses import is_loopback, join_address
 from outlive.config import RunConfig, SidecarConfig, TlsConfig, data_directory
-from outlive.durable import remove_tree, replace_file
+from outlive.durable import replace_file
 from outlive.errors import IdentityRefused, Misuse
 from outlive.ops import layout
 from outlive.ops.hosts.seat import FILE, Seat
 from outlive.ops.layout import Layout
 from outlive.ops.mounts import OWN, may_mount
 from outlive.ops.project import WORK, Project
-from outlive.ops.version import Stopped, Version, drop_place
+from outlive.ops.version import Stopped, Version, drop_place, replace_project
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME
 from outlive.types import ReplicaId
@@ -112,8 +112,7 @@ def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
     served = Served(known_as if files else "", Version(run.command, digests | {"host.version": run.host.version}))
     _admit(run, seat, served, home / "data")
     if project is not None:
-        remove_tree(home / "project")
-        (home / "project.new").rename(home / "project")
+        replace_project(home / "project", home / "project.new", [home], contract=run.state == "contract")
     return Layout(home, home, project, home / "project", may_mount=project is not None and may_mount()), served
 
 
