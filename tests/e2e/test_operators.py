@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 from tests.e2e.harness import Client, Cluster, Clusters, eventually
 
+from outlive.storage.identity import claimed_epoch
+
 pytestmark = pytest.mark.slow
 
 ITEMS = (sys.executable, str(Path(__file__).parent / "apps" / "items.py"))
@@ -43,6 +45,24 @@ def test_a_rescue_does_not_execute_what_had_failed(clusters: Clusters, tmp_path:
     rescue = ("members", "rescue", "r1", "--majority-is-lost", "--data-dir", str(cluster.data_dir))
     subprocess.run([sys.executable, "-m", "outlive", *rescue], check=True)
     assert items(clusters.start(command)) == ["bob", "carol"]
+
+
+def test_a_rescue_leaves_no_two_clusters_behind_one_front(clusters: Clusters, tmp_path: Path) -> None:
+    command, rescue = (*ITEMS, "items"), (sys.executable, "-m", "outlive", "members", "rescue", "--majority-is-lost")
+    cluster = clusters.start(command)
+    assert post(cluster, "one") == 201
+    assert cluster.stop() == 0
+    backup = shutil.copytree(cluster.data_dir, tmp_path / "backup", symlinks=True)
+    subprocess.run([*rescue, "r1", "--data-dir", backup], check=True)
+    assert [claimed_epoch(each / "r1" / "data") for each in (cluster.data_dir, backup)] == [1, 2]
+
+    subprocess.run([*rescue, "--config", cluster.data_dir / "r1" / "sidecar.toml"], check=True)
+    refused = Cluster(command, cluster.directory)
+    clusters.started.append(refused)
+    assert refused.process.wait(30) == 3
+    eventually(lambda: "r1 was rescued" in refused.log(), 5, "it says why")
+    subprocess.run([*rescue, "r1", "--data-dir", cluster.data_dir], check=True)
+    assert items(clusters.start(command)) == ["one"]
 
 
 def test_a_migration_that_is_in_no_snapshot_is_not_skipped(clusters: Clusters) -> None:

@@ -146,6 +146,13 @@ def test_a_directory_is_refused_once_the_version_before_has_taken_writes(tmp_pat
     with pytest.raises(IdentityRefused, match=r"can't be read \(damaged.* move that elsewhere"):
         usual.refuse_if_left_behind(cluster)
     before.remember(msgspec.structs.replace(cluster, left_at=1))
+    before.path.rename(tmp_path / "moved")
+    before.claim()  # it was run without a write, and a deploy there was undone too
+    before.remember(msgspec.structs.replace(cluster, left_at=1))
+    before.release()
+    (tmp_path / "moved").rename(before.path / "before-1")
+    with pytest.raises(IdentityRefused, match="before-1/before-1 has taken writes"):
+        usual.refuse_if_left_behind(cluster)
     usual.refuse_if_left_behind(usual.cluster(1, "sync", "paxos", fresh=True))
 
 

@@ -97,6 +97,15 @@ def test_a_flipped_bit_is_refused(file: Path) -> None:
         opened(file)
 
 
+def test_damage_after_a_clean_stop_does_not_pass_for_a_kill(file: Path) -> None:
+    ledger = opened(file, first_life=True)
+    ledger.put(1, digests(1))
+    ledger.settle(1)
+    file.write_bytes(file.read_bytes()[:-1])
+    with pytest.raises(StorageBroken, match="damaged"):
+        opened(file)
+
+
 def test_a_failure_is_on_the_disk_before_anybody_is_told(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """No replay gives it again. The request would succeed then, and take the place of a write that was answered."""
     power = Power()

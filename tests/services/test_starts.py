@@ -112,6 +112,7 @@ def test_no_snapshot_is_taken_of_a_worker_that_came_later(services: Services) ->
         slow.connection.send(b"GET / HTTP/1.1\r\n")
         master.send_signal(signal.SIGTTIN)
         eventually(lambda: states(tally, "/")[1] == 0, 20, "the new worker answers")
+        eventually(lambda: "the service has several workers" in tally.log(), 5, "the log says so")
         tally.stop()
     tally = services.start(command, "--snapshot", "http", project=services.project())
     assert states(tally, "/") == [WRITES] * 3

@@ -12,7 +12,7 @@ from typing import Annotated, Any
 import msgspec
 import typer
 
-from outlive.config import load_sidecar
+from outlive.config import SidecarConfig, load_sidecar
 from outlive.errors import Misuse, NetworkRefused, StorageBroken
 from outlive.ops import view
 from outlive.ops.changes import names
@@ -107,7 +107,7 @@ def rescue(
     if (replica is None) == (config_file is None):
         raise Misuse("which replica survives? - command line", "name one of this run, or give --config, not both")
     if config_file is not None:
-        done = _rescue(config_file)
+        done = _rescue(load_sidecar(config_file))
         edit = f"unless `outlive serve` runs it, first set epoch = {done.epoch} in {config_file}"
         print(f"rescued, so start it; {edit}", file=sys.stderr)
         return
@@ -115,14 +115,15 @@ def rescue(
     directory.claim()
     name, cluster = known_name(directory, str(replica)), directory.known_cluster()
     assert cluster is not None, "a name is known"
-    done = _rescue(directory.replica(name) / "sidecar.toml")
+    config = load_sidecar(directory.replica(name) / "sidecar.toml")
+    # In a backup, that file still names the original's directory.
+    done = _rescue(msgspec.structs.replace(config, data_dir=str(directory.replica(name) / "data")))
     directory.remember(msgspec.structs.replace(cluster, members=[done.replica], epoch=done.epoch))
     directory.release()
     print(f"rescued; `outlive run` starts {name} alone, and `outlive members add` gives it company", file=sys.stderr)
 
 
-def _rescue(config_file: Path) -> Rescued:
-    config = load_sidecar(config_file)
+def _rescue(config: SidecarConfig) -> Rescued:
     identity = Identity(config.cluster, ReplicaId(config.replica), config.epoch, config.consensus)
     directory = Path(config.data_dir)
     done = rescue_directory(directory, identity, founders(config), datetime.now(UTC))

@@ -19,7 +19,7 @@ import fcntl
 import os
 import shutil
 import uuid
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import IO
 
@@ -39,6 +39,7 @@ from outlive.ops.version import (
 )
 from outlive.replica.difference import Difference
 from outlive.storage import Identity
+from outlive.storage.identity import MARKER_NAME, claimed_epoch
 from outlive.storage.room import drop_ballast
 from outlive.types import ReplicaId
 
@@ -162,12 +163,23 @@ class RunDirectory:
                 what = f"the state here was taken by driver {taken} - {self.path}"
                 raise Misuse(what, f"add {way}, as before; --fresh drops the state")
 
+    def refuse_if_half_rescued(self, cluster: ClusterInfo) -> None:
+        """Raise IdentityRefused if a replica is a cluster of its own by now: both would serve at the shared front."""
+        for data, identity in self._stopped(cluster):
+            if len(cluster.members) > 1 and (data / MARKER_NAME).exists() and _epoch(data) > identity.epoch:
+                name = data.parent.name
+                raise IdentityRefused(
+                    f"{name} was rescued, and the others are still on record - {self.path}",
+                    f"go on with it alone by `outlive members rescue {name} --majority-is-lost`; or remove {data},"
+                    " start the others, and replace it",
+                )
+
     def refuse_if_left_behind(self, cluster: ClusterInfo) -> None:
         """Raise IdentityRefused if a deploy was undone, and the old version may have answered writes since."""
-        for before in map(RunDirectory, filter(is_run_directory, sorted(self.path.glob("before-*")))):
+        for before in map(RunDirectory, _earlier_runs(self.path)):
             if why := before._went_on(cluster.cluster):
                 raise IdentityRefused(
-                    f"{before.path.name} {why}: writes there are missing here - {self.path}",
+                    f"{before.path.relative_to(self.path)} {why}: writes there are missing here - {self.path}",
                     f"go on with --data-dir {before.path}; or move that elsewhere, to go on without them",
                 )
 
@@ -380,6 +392,20 @@ class RunDirectory:
         for name in names:
             for left in self.path.glob(f"r[0-9]*/{name}"):
                 remove_tree(left)
+
+
+def _epoch(data: Path) -> int:
+    try:
+        return claimed_epoch(data)
+    except Broken:
+        return 0  # its own sidecar says what is wrong with it, and the others go on
+
+
+def _earlier_runs(directory: Path) -> Iterator[Path]:
+    """Yield each `before-N` that was run again, and those that deploys have left in there."""
+    for before in filter(is_run_directory, sorted(directory.glob("before-*"))):
+        yield before
+        yield from _earlier_runs(before)
 
 
 def _replaced(replica: Stopped, source: Stopped, where: Difference, kept: Path) -> str:

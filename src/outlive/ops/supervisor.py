@@ -67,6 +67,7 @@ class Supervisor:
             processes_of(directory.replica(name) / "data").kill()
         files = files_directory(run)  # a typo is refused before `fresh` drops anything
         cluster = directory.cluster(run.replicas, run.storage, run.consensus, fresh=fresh)
+        directory.refuse_if_half_rescued(cluster)
         directory.refuse_if_left_behind(cluster)
         if not run.files:
             directory.refuse_other_driver(cluster, "directory" if run.state == "directory" else run.snapshot.driver)

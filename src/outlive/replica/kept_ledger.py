@@ -181,7 +181,8 @@ class KeptLedger(Ledger):
             agreed, first, count = _CHANGE.unpack_from(data, place + _CRC.size)
             end = place + _CRC.size + _CHANGE.size + count * DIGEST_BYTES
             if crc32(data[place + _CRC.size : end]) != crc:
-                if is_whole and end <= len(data) and any(data[place:]):  # a kill cuts it short, a power cut zeroes it
+                # A power cut zeroes it. A kill cuts it short, but not once it is settled.
+                if is_whole and any(data[place:]) and (boot == _SETTLED or end <= len(data)):
                     raise StorageBroken(
                         f"damaged at byte {place} - {self._path}", "let this replica rejoin as a new member"
                     )

@@ -151,12 +151,16 @@ class ChildService:
                 for pid in places if self._in_memory else servers:
                     self._lives.add(pid)
                 self._lives.settle(await asyncio.to_thread(sockets_at, self._port, servers) if self._in_memory else ())
-                self.several_workers = self._in_memory and has_several_workers(servers)
-                if self.several_workers:
-                    log.warning("the service has several workers", hint=ONE_WORKER)
+                self.several_workers = False
+                self._look_for_several(servers)
                 self._servers, self._up_at = servers, time.clock_gettime(time.CLOCK_BOOTTIME)
                 return
             self._tell_not_up(attempt, lacking, await self._elsewhere(places))
+
+    def _look_for_several(self, servers: Sequence[int]) -> None:
+        if self._in_memory and not self.several_workers and has_several_workers(servers):
+            self.several_workers = True
+            log.warning("the service has several workers", hint=ONE_WORKER)
 
     async def _reap(self) -> None:
         """Wait for the end of a process that is just ending: some listen first, and then find that they can't serve."""
@@ -218,8 +222,11 @@ class ChildService:
         now = {*self._processes.started()}
         workers = await asyncio.to_thread(siblings, self._servers) if now != seen else {}
         if lives is self._lives and self._process is not None and not lives.ended.is_set():
-            for pid in (pid for pid, places in workers.items() if UNSEEN not in places):  # it may be any helper
+            late = [pid for pid, places in workers.items() if UNSEEN not in places]  # else it may be any helper
+            for pid in late:
                 lives.add(pid)
+            if late:
+                self._look_for_several([*self._servers, *late])
         return now
 
     async def end(self) -> None:
