@@ -72,7 +72,7 @@ def test_a_stand_in_has_a_port_and_places_of_its_own(tmp_path: Path) -> None:
     [
         *("app --port 3001", "app --http-port=3001", "app -p3001", "java -Dserver.port=3001", "env APP_PORT=3001 app"),
         *("app -b 0.0.0.0:3001", "app -b [::1]:3001", "app http://$HOST:3001/", "python -m http.server 3001"),
-        *("serve -l 3001", "app --listen=3001", "env PGPORT=3001 app", "socat TCP-LISTEN:3001", "app -b :3001"),
+        *("serve -l 3001", "app --listen=3001", "env PGPORT=3001 app", "socat TCP-LISTEN:3001", "app -b *:3001"),
     ],
 )
 def test_a_port_that_is_spelled_out_leads_to_the_stand_in(tmp_path: Path, line: str) -> None:

@@ -9,9 +9,10 @@ from tests.storage.made import made
 from tests.storage.spoiling import BALLOT, IDENTITY, value
 
 from outlive.consensus.core import Persist
-from outlive.ops.version import Stopped, Version, most_alike, requests_at_stake, share_agreed_snapshot
+from outlive.ops.version import Stopped, Version, most_alike, replace_project, requests_at_stake, share_agreed_snapshot
 from outlive.replica.difference import Difference
 from outlive.replica.misread import FILE_NAME, KeptMisread, Misread
+from outlive.replica.place import Place
 from outlive.replica.samples import ANSWER
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
@@ -147,3 +148,20 @@ def test_a_replica_that_is_behind_gets_only_a_snapshot_that_most_have(
     share_agreed_snapshot(replicas, ())
     assert KeptMisread(tmp_path / "r1" / FILE_NAME, "new", ()).against("old") == wrong, "it was down then"
     assert [one.index for one in SnapshotStore(tmp_path / "r1" / "snapshots", IDENTITY.cluster).held] == held
+
+
+def test_a_working_directory_gets_new_hidden_files_unless_the_service_has_written_there(tmp_path: Path) -> None:
+    project, draft, homes = tmp_path / "project", tmp_path / "draft", [tmp_path / "r1", tmp_path / "r2"]
+    for template, text in ((project, "old"), (draft, "newer")):
+        (template / ".output").mkdir(parents=True)
+        (template / ".output" / "app").write_text(text)
+    places = [Place(home / "place", project, lasting=True) for home in homes]
+    for home, place in zip(homes, places, strict=True):
+        home.mkdir()
+        place.prepare()
+    (tmp_path / "r2" / "place" / "db").touch()
+    replace_project(project, draft, homes)
+    for place in places:
+        place.prepare()
+    assert [(home / "place" / ".output" / "app").read_text() for home in homes] == ["newer", "old"]
+    assert (tmp_path / "r2" / "place" / "db").exists()

@@ -102,18 +102,3 @@ def test_a_place_is_made_anew_though_the_service_forbade_to_write_there(tmp_path
 def test_a_project_that_can_not_be_copied_is_told(tmp_path: Path) -> None:
     with pytest.raises(StorageBroken, match=r"can't be made anew: .*No such file"):
         Place(tmp_path / "place", tmp_path / "gone").prepare()
-
-
-def test_a_place_that_lasts_follows_the_project_and_keeps_what_the_service_wrote(tmp_path: Path) -> None:
-    old, new = tmp_path / "old", tmp_path / "new"
-    for template, files in ((old, (".out/app", ".out/gone/file", ".db")), (new, (".out/app", ".out/more/file", ".db"))):
-        for name in files:
-            (template / name).parent.mkdir(parents=True, exist_ok=True)
-            (template / name).write_text(str(template) * (1 + (template == new)))
-        (template / "venv").symlink_to(tmp_path)
-    place = Place(tmp_path / "place", old, lasting=True)
-    place.prepare()
-    (tmp_path / "place" / ".db").write_text("rows")
-    place.follow(new)
-    assert Place(tmp_path / "place", new).strays() == [".db"]
-    assert (tmp_path / "place" / ".db").read_text() == "rows"

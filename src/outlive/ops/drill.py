@@ -32,7 +32,7 @@ from outlive.strict_toml import dump
 SETTINGS, REPORT = "stand-in.toml", "report.json"
 _BEFORE_A_PORT = "|".join(
     (
-        r"(?:localhost|127\.\d+\.\d+\.\d+|0\.0\.0\.0|\[::1?\]|HOST\}?|(?<![^ =\0])):",  # an address of this machine
+        r"(?:localhost|127\.\d+\.\d+\.\d+|0\.0\.0\.0|\[::1?\]|HOST\}?|(?<![\w.\]-])(?<!\w\")):",  # this machine
         r"(?:(?<![A-Za-z])port|Port|(?<![A-Z])(?:PG)?PORT|(?i:listen)|(?<![\w-])-[lpP])[=: \0]?",  # by its name
         r"(?:^|[ \0])(?!-)[^ \0]+[ \0]",  # a word that is no option, as in `http.server 3000`
     )

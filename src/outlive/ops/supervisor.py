@@ -81,8 +81,7 @@ class Supervisor:
         version = Version(run.command, self._project.copy(draft))
         self._run, self._directory, self._display = run, directory, display
         self._cluster = self._admit(cluster, version, keep_log=keep_log)
-        homes = map(directory.replica, directory.replica_names())
-        replace_project(directory.project, draft, homes, contract=run.state == "contract")
+        replace_project(directory.project, draft, map(directory.replica, directory.replica_names()))
         self._shared_port = ports.reserve(plan.front)
         self._front = plan.front
         self.configs = {f"r{c.replica}": c for c in sidecar_configs(run, plan, self._cluster, directory, self._project)}

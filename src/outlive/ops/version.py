@@ -174,17 +174,18 @@ def drop_place(home: Path, old_project: Path, *, contract: bool) -> str:
     return f"the service wrote {strays[0]} to its working directory, so it is rebuilt; its old state is in {kept}"
 
 
-def replace_project(project: Path, draft: Path, homes: Iterable[Path], *, contract: bool) -> None:
-    """Put a new copy of the project in the place of the last. Raises StorageBroken.
+def replace_project(project: Path, draft: Path, homes: Iterable[Path]) -> None:
+    """Put a new copy of the project in the place of the last.
 
-    Hidden directories may have changed without a new version, and a `contract` service keeps its working directory.
+    Hidden directories may have changed without a new version, and a `contract` service keeps its working directory. So
+    one that it has not written to is made anew. Any other may hold its state, and is not touched.
     """
-    try:
-        for home in homes:
-            Place(home / "place", project, lasting=contract).follow(draft)
-    except OSError as error:
-        what = f"a working directory can't be brought up to date: {error.strerror} - {error.filename}"
-        raise StorageBroken(what, "mend that, and start again") from error
+    has_changed = bool(Place(draft, project).strays())
+    for place in (home / "place" for home in homes):
+        if has_changed and place.exists() and not Place(place, project).strays():
+            old = place.with_suffix(".old")  # half a directory would pass for what the service has left
+            remove_tree(old)
+            remove_tree(place.rename(old))
     remove_tree(project)
     draft.rename(project)
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import stat
 from pathlib import Path
 from typing import NamedTuple
@@ -49,28 +48,6 @@ class Place(NamedTuple):
             return []
         before, now = _files(self.template), _files(self.directory)
         return sorted(name for name in before.keys() | now.keys() if before.get(name) != now.get(name))
-
-    def follow(self, template: Path) -> None:
-        """Give a working directory that lasts what is different in a new template, but for the service's own changes.
-
-        Or a copy that is made later would run other files than this one. Blocks. Raises OSError.
-        """
-        if not (self.lasting and self.directory is not None and self.directory.exists()):
-            return
-        changed = sorted({*Place(template, self.template).strays()} - {*self.strays()})
-        for name in reversed(changed):
-            if (old := self.directory / name).is_symlink() or old.is_file():
-                old.unlink()
-            elif old.is_dir() and not any(old.iterdir()):
-                old.rmdir()
-        for new, name in ((template / name, name) for name in changed):
-            if new.is_symlink() or new.is_file():
-                (self.directory / name).parent.mkdir(parents=True, exist_ok=True)
-                shutil.copy2(new, self.directory / name, follow_symlinks=False)
-            elif new.is_dir():
-                (self.directory / name).mkdir(exist_ok=True, parents=True)
-                shutil.copymode(new, self.directory / name)
-        sync_file_system(self.directory)
 
 
 def _files(directory: Path) -> dict[str, tuple[int, ...]]:

@@ -112,7 +112,7 @@ def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
     served = Served(known_as if files else "", Version(run.command, digests | {"host.version": run.host.version}))
     _admit(run, seat, served, home / "data")
     if project is not None:
-        replace_project(home / "project", home / "project.new", [home], contract=run.state == "contract")
+        replace_project(home / "project", home / "project.new", [home])
     return Layout(home, home, project, home / "project", may_mount=project is not None and may_mount()), served
 
 
