@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from pathlib import Path
 from typing import Any, Literal
 
@@ -138,3 +139,12 @@ def test_certificates_secure_the_admin_listener(tmp_path: Path) -> None:
     assert certificates is not None
     assert compose.admin_context(made, certificates) is certificates.server
     assert compose.credentials(config(tmp_path)) is None
+
+
+def test_hooks_find_the_port_in_their_words_and_variables(tmp_path: Path) -> None:
+    app = AppConfig("127.0.0.1:3001", env={"LISTEN": ":{port}"})
+    hooks = SnapshotConfig(driver="command", capture=["sh", "-c", "echo {port} $LISTEN"], restore=["true"])
+    driver, state = compose.driver(config(tmp_path, app=app, snapshot=hooks)), io.BytesIO()
+    assert driver is not None
+    driver.capture(state)
+    assert state.getvalue() == b"3001 :3001\n"

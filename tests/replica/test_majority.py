@@ -59,12 +59,18 @@ async def test_a_wrong_answer_of_an_earlier_life_is_remembered(tmp_path: Path) -
     assert again.wrong_at == 2
 
 
-async def test_a_rescue_right_after_a_kill_keeps_the_answers_that_have_left(tmp_path: Path) -> None:
-    """Without them the request that failed is executed, and takes the id of the next one."""
+def failed_at_most(tmp_path: Path) -> Three:
+    """Return replicas of which two have failed at the first command, and done the second."""
     three = Three(tmp_path, 2)
     for me in (ONE, TWO):
         three.answer(me, 1, status=500)
         three.answer(me, 2)
+    return three
+
+
+async def test_a_rescue_right_after_a_kill_keeps_the_answers_that_have_left(tmp_path: Path) -> None:
+    """Without them the request that failed is executed, and takes the id of the next one."""
+    three = failed_at_most(tmp_path)
     await until(lambda: three.views[ONE].agreement.may_leave == 2)
     left = shutil.copytree(tmp_path / "r1", tmp_path / "killed" / "r1")
     majority.forget_lost_answers(2, (), left, NOISE)
@@ -271,10 +277,7 @@ async def test_a_failure_of_what_may_have_succeeded_before_a_power_cut_is_named(
 
 
 async def test_a_copy_that_did_what_failed_at_the_others_knows_so_after_a_restart(tmp_path: Path) -> None:
-    three = Three(tmp_path, 2)
-    for me in (ONE, TWO):
-        three.answer(me, 1, status=500)
-        three.answer(me, 2)
+    three = failed_at_most(tmp_path)
     await until(lambda: three.views[THREE].agreement.agreed == 2)
     three.answer(THREE, 1)
     assert three.start(THREE, first_life=False).wrong_at == 1

@@ -39,7 +39,7 @@ from outlive.ops.version import (
 )
 from outlive.replica.difference import Difference
 from outlive.storage import Identity
-from outlive.storage.identity import MARKER_NAME, claimed_epoch
+from outlive.storage.identity import claimed_epoch
 from outlive.storage.room import drop_ballast
 from outlive.types import ReplicaId
 
@@ -166,7 +166,7 @@ class RunDirectory:
     def refuse_if_half_rescued(self, cluster: ClusterInfo) -> None:
         """Raise IdentityRefused if a replica is a cluster of its own by now: both would serve at the shared front."""
         for data, identity in self._stopped(cluster):
-            if len(cluster.members) > 1 and (data / MARKER_NAME).exists() and _epoch(data) > identity.epoch:
+            if len(cluster.members) > 1 and _epoch(data) > identity.epoch:
                 name = data.parent.name
                 raise IdentityRefused(
                     f"{name} was rescued, and the others are still on record - {self.path}",
@@ -398,7 +398,7 @@ def _epoch(data: Path) -> int:
     try:
         return claimed_epoch(data)
     except Broken:
-        return 0  # its own sidecar says what is wrong with it, and the others go on
+        return 0  # it has never run; or its own sidecar says what is wrong with it, and the others go on
 
 
 def _earlier_runs(directory: Path) -> Iterator[Path]:
@@ -409,7 +409,7 @@ def _earlier_runs(directory: Path) -> Iterator[Path]:
 
 
 def _replaced(replica: Stopped, source: Stopped, where: Difference, kept: Path) -> str:
-    """Most copies may be wrong: one that has parted hands its snapshot on to a peer that comes back."""
+    """Most copies may be wrong: one that has parted may have handed its snapshot on to a peer."""
     name, other = replica.directory.parent.name, source.directory.parent.name
     return f"{name} differed from {other} in {where}, and gets its state: check that; its own is in {kept / name}"
 

@@ -62,12 +62,12 @@ class Offer(msgspec.Struct, frozen=True, array_like=True, tag=0):
     reads: tuple[bytes, ...] = ()
     """Some that its clients have sent since the last offer, see `samples`."""
     misread: Misread | None = None
-    trusted: tuple[Slot, Index, int, bytes] | None = None
+    trusted: tuple[Slot, Index, int, bytes] = _NO_SNAPSHOT
     """Slot, index, size and hash of its newest snapshot that is proven."""
 
     def of_trusted(self) -> Offer:
         """Return the offer of that one."""
-        return Offer(self.applied, *(self.trusted or _NO_SNAPSHOT), self.proven)
+        return Offer(self.applied, *self.trusted, self.proven)
 
 
 class AskManifest(msgspec.Struct, frozen=True, array_like=True, tag=1):
