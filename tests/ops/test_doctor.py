@@ -48,7 +48,11 @@ def test_chance_is_found_that_no_answer_to_a_write_shows(tmp_path: Path) -> None
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("write", "read", "why"),
-    [("curl -fsd {word} localhost:1", NOTES, "exit code 7"), (NOTE, "echo nothing", "does not show what was written")],
+    [
+        ("curl -fsd {word} localhost:1", NOTES, "exit code 7"),
+        (NOTE, "echo nothing", "does not show what was written"),
+        (NOTE, "curl -fs localhost:1", "the command that reads ended with exit code 7"),
+    ],
 )
 def test_commands_that_do_not_reach_the_service_are_told_apart_from_its_faults(
     tmp_path: Path, write: str, read: str, why: str

@@ -32,6 +32,21 @@ def test_it_serves_loses_a_copy_and_ends(tmp_path: Path) -> None:
         assert run.end() == 0
 
 
+def test_a_copy_that_is_slow_to_die_is_not_taken_for_one_that_is_back(tmp_path: Path) -> None:
+    (tmp_path / "home").mkdir()
+    # The kernel frees a process's memory before it closes its sockets or tells its parent.
+    large = "import runpy; held = b'x' * 2**29; runpy.run_module('http.server', run_name='__main__')"
+    command = [sys.executable, "-c", large, "--bind", "127.0.0.1", "{port}"]
+    run = TrialRun(tmp_path / "home", tmp_path, ["--replicas", "1"], command)
+    try:
+        run.wait("replica that serves", START_SECONDS_MAX, all_ready)
+        (before,) = run.rows()
+        run.kill("r1", "app")
+        assert run.rows()[0]["app_pid"] != before["app_pid"]
+    finally:
+        run.end()
+
+
 def test_one_that_has_refused_to_start_says_why(tmp_path: Path) -> None:
     (tmp_path / "home").mkdir()
     run = TrialRun(tmp_path / "home", tmp_path, ["--replicas", "0"], [sys.executable])

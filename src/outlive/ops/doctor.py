@@ -49,16 +49,24 @@ class Commands(NamedTuple):
         return _run(self.write, port, word).returncode == 0
 
     def found(self, words: Sequence[str], port: int) -> str:
-        """Return what a client reads of these words."""
-        if "{word}" not in self.read:
-            return _run(self.read, port).stdout
-        return "\n".join(_run(self.read, port, word).stdout for word in words)
+        """Return what a client reads of these words. The read of a single word may fail if that one is missing."""
+        if "{word}" in self.read:
+            return "\n".join(_run(self.read, port, word).stdout for word in words)
+        done = _run(self.read, port)
+        if done.returncode:
+            raise Misuse(f"the command that reads {_ending(done)} - --read", "it has to succeed, and print all words")
+        return done.stdout
 
 
 def _run(command: str, port: int, word: str = "") -> subprocess.CompletedProcess[str]:
     line = command.replace("{port}", str(port)).replace("{word}", word)
     bounded = ["timeout", str(COMMAND_SECONDS_MAX), "sh", "-c", line]
     return subprocess.run(bounded, stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace")
+
+
+def _ending(done: subprocess.CompletedProcess[str]) -> str:
+    said = (done.stderr or done.stdout).strip().splitlines()
+    return f"ended with exit code {done.returncode}: {said[-1] if said else 'no word'}"
 
 
 class Writing:
@@ -169,10 +177,9 @@ class Doctor:
         if trouble := _trouble(run):
             return trouble
         if done.returncode:
-            said = (done.stderr or done.stdout).strip().splitlines()
-            what = f"the command that writes ended with exit code {done.returncode}: {said[-1] if said else 'no word'}"
             raise Misuse(
-                f"{what} - --write", "it has to succeed when the service has taken the word, as `curl --fail` does"
+                f"the command that writes {_ending(done)} - --write",
+                "it has to succeed when the service has taken the word, as `curl --fail` does",
             )
         if word not in self._commands.found([word], port):
             raise Misuse(

@@ -18,6 +18,7 @@ from outlive.ops.rundir import RunDirectory
 Rows = list[dict[str, Any]]
 _FREE_PORTS = ("--port", "0", "--admin-port", "0", "--app-port", "0")
 _POLL_SECONDS = 0.05
+_NOTICE_SECONDS_MAX = 30.0
 
 
 class TrialRun:
@@ -68,8 +69,13 @@ class TrialRun:
             time.sleep(_POLL_SECONDS)
 
     def kill(self, name: str, what: str) -> None:
-        """Kill a replica's `app`, `sidecar` or `both`."""
+        """Kill a replica's `app`, `sidecar` or `both`, and return once the status shows it.
+
+        For a moment the status still calls the replica ready. Whoever waits for its return would not wait at all.
+        """
+        living = {row["app_pid"] for row in self.rows() if row["name"] == name} - {None}
         client.ask(f"{self._admin}/replicas/{name}/kill?what={what}", "POST")
+        self.wait(f"end of {name}", _NOTICE_SECONDS_MAX, lambda rows: living.isdisjoint(row["app_pid"] for row in rows))
 
     def end(self) -> int:
         """Drain it, and return its exit code."""
