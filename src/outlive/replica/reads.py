@@ -2,7 +2,8 @@
 
 One barrier serves every read that waits at that moment; the ordering sees to that. A read is sent with the index
 applied at that time. In state mode `contract` the service takes a read's `log-index` for its own position, so there a
-read must never cross a write: reads take turns with the applier.
+read must never cross a write: reads take turns with the applier. The end of a handler can't be seen from here, so such
+a service has to store the index before it begins to answer.
 
 A read may have seen writes that not all copies answer alike, and that may yet be undone. So its answer is held until a
 majority agrees on them, unless the client takes a stale one.
