@@ -494,11 +494,8 @@ SAMPLE_SECONDS_MAX = 1.0
 SAMPLING_SECONDS_MAX = 3.0
 """After so long a checkpoint asks no further sample."""
 
-SAMPLE_HEAD_BYTES_MAX = 4096
-"""A longer read is no sample: all go to the peers in one message."""
-
-SAMPLE_BODY_BYTES_MAX = 1024 * 1024
-"""So much of an answer is compared. To parse more would hold up the event loop."""
+SAMPLE_JSON_BYTES_MAX = 1024 * 1024
+"""A longer answer is compared by its bytes alone. To parse it would hold up the event loop."""
 
 DRILL_JSON_BYTES_MAX = 256 * 1024 * 1024
 """A larger document is compared as bytes: its values would take ten times the memory."""
@@ -594,6 +591,7 @@ assert RESPONSE_BODY_BYTES_MAX + RESPONSE_HEAD_BYTES_MAX + 1024 < SESSION_BYTES_
 assert RESPONSE_BODY_BYTES_MAX * 4 // 3 + 2 * RESPONSE_HEAD_BYTES_MAX < LETTER_BYTES_MAX
 assert SESSION_SLICE < SESSION_WINDOW < KEYS_REMEMBERED
 assert BACKOFF_SECONDS_MIN < BACKOFF_SECONDS_MAX
-assert SNAPSHOT_BYTES_MAX // SNAPSHOT_CHUNK_BYTES * 40 < MANIFEST_BYTES_MAX
+assert SNAPSHOT_BYTES_MAX // SNAPSHOT_CHUNK_BYTES * 40 + SAMPLES_MAX * 2 * HEAD_BYTES_MAX < MANIFEST_BYTES_MAX
+assert SAMPLES_MAX * 2 * HEAD_BYTES_MAX < STATE_BUFFER_BYTES_MAX  # they go to the peers in one message
 assert SERVICE_START_SECONDS_MAX + CAPTURE_SECONDS_MAX < DRILL_SILENCE_SECONDS_MAX
 assert 2 * SNAPSHOT_TELL_SECONDS < SNAPSHOT_HEARD_SECONDS < SNAPSHOT_PIN_SECONDS

@@ -83,6 +83,7 @@ def test_equal_values_may_come_in_other_bytes(pair: Pair) -> None:
         ({"rooms": [[1, 2], [3]]}, {"rooms": [[3], [2, 1]]}, ["/rooms", "/rooms/0"]),
         ([{"tags": [1, 2]}], [{"tags": [2, 1]}], ["/0/tags"]),
         ([True], [1], ["/0"]),
+        ([float("inf")], ["Infinity"], ["/0"]),
         (1, 2, [WHOLE]),
     ],
 )

@@ -43,7 +43,8 @@ def get(target: str) -> Call:
 
 def test_peers_are_told_once_of_the_newest_reads() -> None:
     samples, calls = Samples("127.0.0.1:1"), [get(f"/{number}") for number in range(20)]
-    for call in (*calls, calls[-1], get("/" + "x" * limits.SAMPLE_HEAD_BYTES_MAX)):
+    calls.append(Call(b"GET", get("/mine").head + b"Cookie: %b\r\n" % (b"x" * 15_000), b""))
+    for call in (*calls, calls[-1]):
         samples.note(call)
     assert samples.news() == tuple(call.head for call in calls[-limits.SAMPLES_MAX :])
     assert samples.news() == ()
@@ -54,6 +55,16 @@ async def test_only_steady_answers_become_samples(pages: Pages) -> None:
     samples.hear(get(target).head for target in ("/stock", "/silent", "/chance", "/metrics?all"))
     assert [sample.head for sample in await asyncio.to_thread(samples.take, 1)] == [get("/stock").head]
     assert not any("accept-encoding" in request.fields for request in pages.got)
+
+
+async def test_all_of_a_long_answer_is_compared(pages: Pages, tmp_path: Path) -> None:
+    samples, snapshot = Samples(pages.address), made(SnapshotStore(tmp_path, CLUSTER), 1)
+    samples.note(get("/all"))
+    pages.page = http(bytes(2 * limits.SAMPLE_JSON_BYTES_MAX) + b"likes: 5", 200)
+    snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=await asyncio.to_thread(samples.take, 1))
+    assert await asyncio.to_thread(samples.differing, snapshot) is None
+    pages.page = pages.page.replace(b"likes: 5", b"likes: 0")
+    assert str(await asyncio.to_thread(samples.differing, snapshot)) == f"GET /all, {ANSWER}"
 
 
 async def test_a_read_of_an_earlier_version_is_not_sent_once_it_is_ordered(pages: Pages, tmp_path: Path) -> None:

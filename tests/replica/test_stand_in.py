@@ -162,6 +162,24 @@ async def test_a_write_that_failed_twice_before_it_succeeded_is_left_out_twice(d
     assert await drilled.report([number for number in ALL if number not in (10, 11)]) == DrillReport("passed")
 
 
+async def test_tries_of_one_write_are_left_out_though_the_states_are_equal(drilled: Drilled) -> None:
+    """Commands 10 to 13 are tries to add the note 13, of which there can't be two."""
+
+    async def add_once(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body in (b"10", b"11", b"12", b"13") and 13 in drilled.service.notes:
+            writer.write(http(b"", 500))
+        else:
+            await drilled.service.serve(request, writer)
+
+    drilled.service.answer = add_once
+    drilled.service.note = lambda body: 13 if 10 <= int(body) <= 13 else int(body)
+    sessions = SessionTable()
+    for index in (10, 11, 12, 13):
+        sessions.store(index, command(index), Outcome(200 if index == 13 else 500, b"", b""))
+    drilled.sessions = list(sessions.dump())
+    assert await drilled.report([number for number in ALL if number not in (10, 11, 12)]) == DrillReport("passed")
+
+
 @pytest.mark.parametrize(
     ("failures", "result"), [([10], "passed"), ([11, 10], "passed"), (ALL[:START:-1], "failed"), ([10] * 9, "parted")]
 )
@@ -188,7 +206,8 @@ async def test_only_a_lasting_failure_of_the_stand_in_stops_writes(
         ({10: (201, b"")}, (), "failed"),
         ({10: (200, b"likes: 2")}, ("POST /",), "passed"),
         ({10: (200, b"")}, (), "passed"),
-        ({10: (502, b""), 11: (200, b"likes: 2")}, (), "passed"),
+        ({10: (502, b""), 11: (200, b"likes: 2")}, (), "failed"),
+        ({10: (500, b""), 11: (200, b"likes: 2")}, (), "failed"),
     ],
 )
 async def test_an_answer_shows_state_that_both_snapshots_leave_out(
@@ -202,6 +221,28 @@ async def test_an_answer_shows_state_that_both_snapshots_leave_out(
     report = await drilled.report(ALL, *ignored)
     assert report.result == result
     assert ("a start from a snapshot changes POST /, its answer" in report.why) == (result == "failed")
+
+
+@pytest.mark.parametrize("status", [500, 502])
+@pytest.mark.parametrize("seen", [b"without 10", b"with 10"])
+async def test_an_answer_may_rest_on_a_failure_that_left_no_trace_in_the_state(
+    drilled: Drilled, status: int, seen: bytes
+) -> None:
+    """Command 11 tells whether 10 had its effect, and takes that away. At the living copy, 10 got a 5xx."""
+
+    async def tell_of_10(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"11":
+            writer.write(http(b"with 10" if 10 in drilled.service.notes else b"without 10", 200))
+            drilled.service.notes = ALL[:11]
+        else:
+            await drilled.service.serve(request, writer)
+
+    drilled.service.answer = tell_of_10
+    sessions = SessionTable()
+    sessions.store(10, command(10), Outcome(status, b"", b""))
+    sessions.store(11, command(11), Outcome(200, b"", seen))
+    drilled.sessions = list(sessions.dump())
+    assert await drilled.report(ALL) == DrillReport("passed")
 
 
 @pytest.mark.parametrize("status", [500, 502])

@@ -212,8 +212,7 @@ def _document(path: Path) -> Any:
     """Return the values in a file. Raises ValueError if it is no JSON, or too much to be held."""
     if path.stat().st_size > limits.DRILL_JSON_BYTES_MAX:
         raise ValueError("too large")
-    # A NaN does not equal itself.
-    return json.loads(path.read_bytes(), parse_float=_exact, parse_constant=str, object_pairs_hook=_members)
+    return json.loads(path.read_bytes(), parse_float=_exact, parse_constant=_as_text, object_pairs_hook=_members)
 
 
 def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -229,7 +228,12 @@ def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 def _exact(number: str) -> float | str:
     """Keep as text what has more digits than a float, or a restore that loses them would pass."""
     exact = Decimal(number).normalize(Context(prec=len(number)))
-    return float(number) if Decimal(repr(float(number))) == exact else f"\0number {exact}"
+    return float(number) if Decimal(repr(float(number))) == exact else _as_text(exact)
+
+
+def _as_text(number: object) -> str:
+    """Return a number that a float can't stand for in a comparison, such as NaN. No text of the service equals it."""
+    return f"\0number {number}"
 
 
 def _of_values(where: str, one: Any, other: Any) -> Iterator[Difference]:

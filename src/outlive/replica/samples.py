@@ -100,35 +100,35 @@ class Samples:
 
     def _ask(self, request: bytes, seconds: float) -> tuple[int, bytes]:
         """Return the status and a digest of the body; status 0 if there is no answer in time."""
-        until, body = time.monotonic() + seconds, b""
+        until, body = time.monotonic() + seconds, bytearray()
         try:
             with socket.create_connection(self._address, seconds) as connection:
                 connection.sendall(_ENCODINGS.sub(b"", request))
                 with http.client.HTTPResponse(connection) as response:
                     response.begin()
-                    while piece := response.read1(limits.SAMPLE_BODY_BYTES_MAX - len(body)):
+                    while piece := response.read1(limits.RESPONSE_BODY_BYTES_MAX - len(body)):
                         body += piece
                         if time.monotonic() > until:
                             raise TimeoutError
         except (OSError, http.client.HTTPException):
             return 0, b""
-        return response.status, _digest(body)
+        return response.status, _digest(bytes(body))
 
 
 def _keep(heads: dict[bytes, bytes], head: bytes) -> None:
-    if len(head) <= limits.SAMPLE_HEAD_BYTES_MAX:
-        line = head.partition(b"\r")[0]
-        heads.pop(line, None)
-        heads[line] = head
-        for oldest in [*heads][: -limits.SAMPLES_MAX]:
-            heads.pop(oldest, None)
+    line = head.partition(b"\r")[0]
+    heads.pop(line, None)
+    heads[line] = head
+    for oldest in [*heads][: -limits.SAMPLES_MAX]:
+        heads.pop(oldest, None)
 
 
 def _digest(body: bytes) -> bytes:
     """Return two hashes: of the body, and of the same with sorted keys. An operator may ignore their order."""
     in_order = body
-    with contextlib.suppress(ValueError, RecursionError):
-        in_order = json.dumps(json.loads(body), sort_keys=True).encode()
+    if len(body) <= limits.SAMPLE_JSON_BYTES_MAX:
+        with contextlib.suppress(ValueError, RecursionError):
+            in_order = json.dumps(json.loads(body), sort_keys=True).encode()
     return chunk_hash(body) + chunk_hash(in_order)
 
 

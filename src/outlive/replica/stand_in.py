@@ -53,6 +53,7 @@ from outlive.wire import decode_batch
 ALONE = ReplicaId(0)
 INCOMPLETE = f"{MISSING_STATE}, or copies that had parted before"
 REPLAYS_MAX = 8
+NO_END = f"a second copy of the service fails other requests in each of {REPLAYS_MAX} replays"
 
 
 class DrillReport(msgspec.Struct, frozen=True):
@@ -171,19 +172,23 @@ class StandIn:
         """Return the first place in which the service's states in two snapshots differ."""
         return first_difference(one, other, self.room(), self._ignored)
 
-    def misanswered(self, living: Mapping[Index, Outcome], log: Sequence[Delivered]) -> Difference | None:
-        """Return the first command that succeeded at the `living` copy, and that the last one answered otherwise."""
+    def misanswered(self, living: Mapping[Index, Outcome], log: Sequence[Delivered]) -> dict[Index, Difference]:
+        """Return the commands that succeeded at the `living` copy, and that the last one answered otherwise."""
+        found = {}
         for entry in log:
             for index, command in enumerate(decode_batch(entry.batch) if entry.batch.size else (), entry.first_index):
                 theirs, ours = living.get(index), self.outcomes.get(index)
-                if theirs is None or ours is None or self._meaning(theirs) == self._meaning(ours):
-                    continue
-                if theirs.status >= 500 > ours.status:
-                    return None  # it may have failed there for a moment, and later answers may rest on that
-                found = Difference(request_line(command.head), ANSWER, MISSING_STATE)
-                if theirs.status < 400 and not any(map(found.is_within, self._ignored)):
-                    return found
-        return None
+                if theirs and ours and theirs.status < 400 and self._meaning(theirs) != self._meaning(ours):
+                    found[index] = Difference(request_line(command.head), ANSWER, MISSING_STATE)
+        return {index: place for index, place in found.items() if not any(map(place.is_within, self._ignored))}
+
+    def made_good(self, living: Mapping[Index, Outcome]) -> frozenset[Index]:
+        """Return the commands that the `living` copy answered with a 5xx, and the last one did not."""
+        return frozenset(
+            index
+            for index, ours in self.outcomes.items()
+            if (theirs := living.get(index)) and theirs.status >= 500 > ours.status and theirs != OUTCOME_FORGOTTEN
+        )
 
     def _meaning(self, outcome: Outcome) -> bytes:
         return without_fields(self._digest_of(outcome))
@@ -291,14 +296,39 @@ async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequ
     there, left_out = await _replayed(stand_in, start, end, log, living)
     parted = stand_in.between(there, end)
     if not parted:
-        misread = misread or stand_in.misanswered(living, log)
-        misread = misread or await _misread(stand_in, lambda: stand_in.carry_on(start, log, end, left_out))
+        misread = misread or await _wrong_answer(
+            stand_in, living, log, lambda more: stand_in.carry_on(start, log, end, left_out | more)
+        )
         return not_taken_back(misread) if misread else DrillReport("passed")
     for state in (end, there):  # it may be the export that differs, which is no reason to refuse writes
         if lost := stand_in.between(state, await stand_in.carry_on(state)):
             return not_taken_back(lost)
     by_chance = stand_in.between(there, await stand_in.carry_on(start, log, end, left_out))
     return DrillReport("parted", difference=by_chance or msgspec.structs.replace(parted, cause=INCOMPLETE))
+
+
+async def _wrong_answer(
+    stand_in: StandIn,
+    living: Mapping[Index, Outcome],
+    log: Sequence[Delivered],
+    replay_without: Callable[[frozenset[Index]], Awaitable[Snapshot]],
+) -> Difference | None:
+    """Return a write or a read that the last stand-in answered otherwise than the living copy.
+
+    A command may have failed there for a moment, and later answers may rest on that. So a write counts only if its
+    answer is also wrong in the replays without such commands. Raises Misbehaviour if there is no end of those.
+    """
+    writes, made_good = stand_in.misanswered(living, log), stand_in.made_good(living)
+    read = await _misread(stand_in, lambda: replay_without(frozenset()))
+    left_out = frozenset[Index]()
+    for _ in range(REPLAYS_MAX):
+        if not (writes and made_good):
+            return next(iter(writes.values()), read)
+        left_out |= made_good  # the next try of the same write may succeed now
+        await replay_without(left_out)
+        writes = {index: place for index, place in stand_in.misanswered(living, log).items() if index in writes}
+        made_good = stand_in.made_good(living)
+    raise Misbehaviour(NO_END)
 
 
 async def _misread(stand_in: StandIn, again: Callable[[], Awaitable[Snapshot]]) -> Difference | None:
@@ -329,7 +359,7 @@ async def _replayed(
         if failed_here <= failed_before and not (made_good and stand_in.between(state, end)):
             return state, left_out
         left_out |= made_good
-    raise Misbehaviour(f"a second copy of the service fails other requests in each of {REPLAYS_MAX} replays")
+    raise Misbehaviour(NO_END)
 
 
 def _failed(outcomes: Mapping[Index, Outcome]) -> frozenset[Index]:
