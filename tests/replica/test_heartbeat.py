@@ -160,7 +160,7 @@ async def test_who_has_a_call_under_way_need_not_answer(service: TinyService, mo
 async def test_only_who_ever_gave_a_sign_is_missed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Some servers never close a connection on which nothing more will come."""
     monkeypatch.setattr(limits, "SERVICE_SIGN_SECONDS_MAX", 0.05)
-    connections, served, reacts = 0, 0, False
+    beats, connections, served, reacts = 0, 0, 0, False
 
     async def serve(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         nonlocal connections, served
@@ -173,8 +173,15 @@ async def test_only_who_ever_gave_a_sign_is_missed(monkeypatch: pytest.MonkeyPat
         served += 1
 
     address = free_address()
-    server = await asyncio.start_server(serve, "127.0.0.1", int(address.rpartition(":")[2]))
-    async with beating(Heartbeat(address, "", lambda: True, never)) as heartbeat:
+
+    def is_due() -> bool:
+        nonlocal beats
+        beats += 1
+        return True
+
+    async with beating(Heartbeat(address, "", is_due, never)) as heartbeat:
+        await until(lambda: beats > 2)  # that it can't be asked is no sign
+        server = await asyncio.start_server(serve, "127.0.0.1", int(address.rpartition(":")[2]))
         await until(lambda: connections > 3)
         assert not heartbeat.silent
         reacts = True

@@ -6,11 +6,13 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
+from tests.replica.parts import command
 from tests.replica.three import THREE, Three
 
 from outlive import limits
 from outlive.replica.majority import Trouble
 from outlive.replica.rebuilds import DIFFERENCES_MAX, LOADING, Rebuilds
+from outlive.types import Outcome
 
 REQUEST = b"POST /orders?token=secret HTTP/1.1"
 LENGTH = 9
@@ -75,3 +77,16 @@ async def test_a_service_that_may_be_loading_gets_ever_more_time_but_not_for_eve
     assert (pauses[0], pauses[-1]) == (limits.BACKOFF_SECONDS_MIN, limits.LOADING_SECONDS_MAX)
     assert all(later > 2 * earlier for earlier, later in pairwise(pauses[:-1]))
     assert is_given_up(three)
+
+
+@pytest.mark.parametrize("was_ready", [False, True])
+async def test_a_503_is_believed_after_the_longest_pause_but_not_at_later_starts(
+    three: Three, rebuilds: Rebuilds, was_ready: bool
+) -> None:
+    now, view, loading = 0.0, three.views[THREE], Outcome(503, b"", b"")
+    while rebuilds.judge(Trouble(1, "503 soon after the start", transient=True), now).endswith(LOADING):
+        now += rebuilds.pause
+    if was_ready:
+        rebuilds.reset()
+    view.record(1, command(1), loading, view.digest_of(loading), more=False)
+    assert bool(three.troubles[THREE]) == was_ready

@@ -129,13 +129,18 @@ async def _answers_at_all(host: str, port: int) -> bool:
         await cut(writer)
 
 
-async def gives_sign(host: str, port: int, path: str) -> bool:
-    """Say whether the service reacts at all: to a GET of `path`, whatever it answers, or without one to a hang-up."""
+async def gives_sign(host: str, port: int, path: str) -> bool | None:
+    """Say whether the service reacts at all: to a GET of `path`, whatever it answers, or without one to a hang-up.
+
+    None if it can't be asked. We may be out of descriptors, and the end of a service is told by its process.
+    """
     try:
         async with asyncio.timeout(limits.SERVICE_SIGN_SECONDS_MAX):
             reader, writer = await asyncio.open_connection(host, port)
-    except OSError as error:  # TimeoutError is one of them: a hung service lets clients queue until there is no room
-        return not isinstance(error, TimeoutError)  # the end of a service is told by its process
+    except TimeoutError:  # a hung service lets clients queue until there is no room
+        return False
+    except OSError:
+        return None
     try:
         if not path:
             return await _hangs_up(reader, writer)
@@ -190,7 +195,9 @@ class Heartbeat:
         gives_one = await gives_sign(self._host, self._port, self._ready)
         if asked_at < self._missed_since and not self._missed:
             return  # that was the service before
-        if gives_one:
+        if gives_one is None:
+            self._missed = 0
+        elif gives_one:
             self._gave_one, self._missed = True, 0
         elif self._gave_one and (self._due() or self.silent):
             if not self._missed or self._heard_at() > self._missed_since:

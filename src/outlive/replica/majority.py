@@ -153,6 +153,8 @@ class Majority:
         """Since the service was started, it has answered a command with something else than 503."""
         self.believes_503 = False
         """It is known that the service does not load; else it may, as long as `_may_be_loading` says so."""
+        self.had_time_to_load = False
+        """The same, until this copy is ready: it got the longest pause. The next start may load again."""
         self.agreement.on_minority = self._on_minority
         self.agreement.on_split = self._on_split
         self.agreement.on_wrong_past = self.differs_since
@@ -231,7 +233,7 @@ class Majority:
         Copies that all load would agree on it. Clients would be told of failures that no copy can give again. After a
         power cut at all replicas, even writes would be refused that clients know of.
         """
-        if self.believes_503 or self.agreement.said_503(index):
+        if self.believes_503 or self.had_time_to_load or self.agreement.said_503(index):
             return False
         is_young = self._loop.time() - self._stood_at < limits.WARM_UP_SECONDS
         if answer != SAID_503:

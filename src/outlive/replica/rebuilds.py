@@ -36,6 +36,7 @@ class Rebuilds:
         self._last = Trouble(0, "")
         """The last difference that counts."""
         self._in_a_row = 0
+        self._majority.had_time_to_load = False
 
     def judge(self, trouble: Trouble, now: float) -> str:
         """Decide what follows from one more difference, and return why the copy is rebuilt."""
@@ -49,7 +50,7 @@ class Rebuilds:
             why = self._give_up(trouble)
         else:
             self._in_a_row += trouble.counts
-            self._majority.believes_503 |= trouble.transient  # no service loads for this long
+            self._majority.had_time_to_load |= trouble.transient  # no service loads for this long
         if trouble.counts:
             self._last = trouble
         named = f" ({request_line(trouble.request)})" if trouble.request else ""
