@@ -17,10 +17,11 @@ from tests.replica.three import ONE, THREE, TWO, Three
 
 from outlive import limits
 from outlive.errors import StorageBroken
+from outlive.replica.answers import NOISE, AnswerDigest
 from outlive.replica.letters import letter
-from outlive.replica.notes import Resume, SetAside, Unrepeatable, note_of
+from outlive.replica.notes import Report, Resume, SetAside, Unrepeatable, note_of
 from outlive.replica.sessions import SessionTable
-from outlive.types import Index, ReplicaId
+from outlive.types import Index, Outcome, ReplicaId
 from outlive.wire import decode_batch
 
 
@@ -96,6 +97,19 @@ async def test_when_one_gave_up_and_the_others_differ_the_command_is_set_aside(t
     three.answer(TWO, 1, b"one")
     three.answer(THREE, 1, b"another")
     await until(lambda: causes(three) == ["differs"] * 3)
+
+
+@pytest.mark.parametrize(("ignored", "cause"), [((), "differs"), (("X-Took",), None)])
+async def test_reports_are_compared_as_answers_are_while_replicas_ignore_other_fields(
+    three: Three, ignored: tuple[str, ...], cause: str | None
+) -> None:
+    """Or a client would get an answer to a command that is then set aside."""
+    digests = AnswerDigest(), AnswerDigest(), AnswerDigest((*NOISE, *ignored))
+    for me, digest_of, body in zip((ONE, TWO, THREE), digests, (b"same", b"other", b"same"), strict=True):
+        answer = digest_of(Outcome(200, b"X-Took: %d\r\n" % me, body))
+        three.views[me].rulings.tell(Report(1, me, answer, "differs", kind=digest_of.kind))
+    await until(lambda: all(view.ahead.known == 6 for view in three.views.values()))
+    assert causes(three) == [cause] * 3
 
 
 async def test_one_copys_report_sets_nothing_aside(three: Three) -> None:
@@ -283,6 +297,8 @@ async def test_when_all_answers_differ_all_that_follows_is_set_aside_until_an_op
     ruling = three.views[ONE].rulings.of(2)
     assert ruling is not None
     assert (ruling.blamed, ruling.differing) == (1, "body")
+    reports = [note_of(command) for batch in three.log[3:] for command in decode_batch(batch)]
+    assert {report.kind for report in reports if isinstance(report, Report)} == {AnswerDigest().kind}
     three.views[ONE].rulings.tell(Resume(1))
     end = len(three.log)
     await until(lambda: causes(three, end + 1) == [None] * 3)

@@ -130,6 +130,8 @@ class Agreement:
         self._now_ms = now_ms
         self._wait = wait
         self._loop = asyncio.get_running_loop()
+        self.kind = ledger.kind
+        """Tells which fields this copy's digests leave out."""
         self._ledger = ledger
         """Agreed digests up to `agreed`, this copy's own after that."""
         self.recalled = ledger.last
@@ -236,8 +238,8 @@ class Agreement:
         return surely_failed(answer) and any_server_error(answer)
 
     def said_503(self, index: Index) -> bool:
-        """Say whether it is known that the answer to a command was 503."""
-        return self._ledger.get(index) == SAID_503
+        """Say whether it is known that the answer to a command was 503, or a drill has it count so."""
+        return self._ledger.get(index) == SAID_503 or index in self.drill_skips
 
     def excuse(self, first: Index, last: Index, *, lost: bool) -> None:
         """Hold nobody to the agreed answers from `first` to `last`, nor to those that are found to be agreed there.

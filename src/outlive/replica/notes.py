@@ -34,6 +34,8 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=0):
     cause: Cause
     parts: dict[str, bytes] = {}
     """Short hashes of the answer's parts, to name the one that differs."""
+    kind: bytes = b""
+    """Tells which fields its digests leave out."""
 
 
 class SetAside(msgspec.Struct, frozen=True, array_like=True, tag=1):

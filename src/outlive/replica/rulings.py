@@ -37,7 +37,7 @@ from outlive.durable import replace_file
 from outlive.errors import StorageBroken
 from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement
-from outlive.replica.answers import UNKNOWN
+from outlive.replica.answers import UNKNOWN, without_fields
 from outlive.replica.halts import Halts, Ruling
 from outlive.replica.letters import Letter
 from outlive.replica.notes import (
@@ -258,7 +258,7 @@ class Rulings:
         if not self._agreement.remembers(index):
             self._cannot_report.add(index)
             return
-        self._mine = self._mine | {index: Report(index, self._me, answer, cause, parts or {})}
+        self._mine = self._mine | {index: Report(index, self._me, answer, cause, parts or {}, self._agreement.kind)}
         self._save()
 
     def disown(self, note: Unrepeatable) -> None:
@@ -454,6 +454,8 @@ OPERATOR_HINT = "too few replicas know whether it was answered; see `outlive dea
 def _may_be_answered(electorate: Electorate, reports: Collection[Report]) -> bool:
     """Say whether a majority may have given one answer: who made no report may have given any."""
     told = [report.answer for report in reports if report.replica in electorate.voters]
+    if len({report.kind for report in reports}) > 1:
+        told = [*map(without_fields, told)]  # as `Agreement` counts them then
     most = max(Counter(answer for answer in told if answer).values(), default=0)
     return most + len(electorate.voters) - len(told) >= electorate.majority
 
