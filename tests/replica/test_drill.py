@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
 
 import pytest
@@ -42,6 +42,7 @@ class Drilling:
         self.seen: list[tuple[list[int], int, int]] = []
         """Of each drill: the indices of its snapshots, and the first and the last of the log it was given."""
         self.parted: list[Parted] = []
+        self.meanwhile: Callable[[], None] = lambda: None
         copy = self.copy
         stage = Stage(self.home, self.perform)
         self.drill = Drill(copy.store, copy.transfer, copy.ordering, copy.me, lambda: copy.recovery.ready, stage)
@@ -56,6 +57,7 @@ class Drilling:
         log = copied_log(self.home / WORK)
         held = [snapshot.index for snapshot in SnapshotStore(self.home / WORK, "test").held]
         self.seen.append((held, log[0].first_index, log[-1].first_index))
+        self.meanwhile()
         if isinstance(self.report, Exception):
             raise self.report
         return self.report
@@ -184,6 +186,31 @@ async def test_who_decides_about_writes_is_told_where_states_differ(alone: Clust
     assert alone.members[0].parted == [Parted(31, 60, "/notes/3, row 1", IDS, equal_until=0)]
 
 
+def put_off(logs: Sequence[Mapping[str, str]]) -> list[str]:
+    return [line["why"] for line in logs if line["event"] == "restore drill put off"]
+
+
+@pytest.mark.parametrize("report", [DrillReport("passed"), PARTED])
+async def test_a_drill_of_what_was_undone_meanwhile_counts_for_nothing(alone: Cluster, report: DrillReport) -> None:
+    (one,) = alone.members
+    one.report, one.meanwhile = report, lambda: one.copy.store.drop(2 * DISTANCE, 2 * DISTANCE)
+    with capture_logs() as logs:
+        await alone.goes_on(2 * DISTANCE)
+        await until(lambda: put_off(logs))
+    assert (one.drill.statistics().result, one.parted, one.copy.store.proven) == ("none", [], 0)
+
+
+async def test_states_of_two_versions_may_differ_without_stopping_writes(cluster: Cluster) -> None:
+    """Servers get a new version one after the other."""
+    for member in cluster.members:
+        member.report, member.copy.checkpoints.version = PARTED, f"v{member.copy.me}"
+    with capture_logs() as logs:
+        await cluster.goes_on(DISTANCE)
+        await until(lambda: put_off(logs))
+    assert "another version" in put_off(logs)[0]
+    assert not any(member.parted for member in cluster.members)
+
+
 async def test_what_was_put_off_waits_for_a_newer_snapshot(cluster: Cluster) -> None:
     """Where memory runs out, the next one would be killed too, and the one after that."""
     for member in cluster.members:
@@ -199,6 +226,7 @@ async def test_a_drill_that_can_not_take_place_now_does_so_later(alone: Cluster,
     one.report = error
     await alone.goes_on(2 * DISTANCE)
     await until(lambda: one.seen)
+    await until(lambda: not one.home.exists())
     assert not one.drill.ended_badly
     one.report = DrillReport("passed")
     await alone.goes_on(2 * DISTANCE)

@@ -144,6 +144,14 @@ async def test_what_failed_at_living_copies_for_a_moment_is_left_out(drilled: Dr
     assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
 
 
+async def test_a_stand_in_does_not_seem_to_load_if_its_first_command_is_left_out(drilled: Drilled) -> None:
+    sessions = SessionTable()
+    sessions.store(START + 1, command(START + 1), Outcome(500, b"", b"busy"))
+    drilled.sessions = list(sessions.dump())
+    assert await drilled.report([number for number in ALL if number != START + 1]) == DrillReport("passed")
+    assert len(drilled.process.lives) == 3, "a restore, a replay with it, and one without"
+
+
 async def test_a_write_that_failed_twice_before_it_succeeded_is_left_out_twice(drilled: Drilled) -> None:
     """Commands 10 to 12 are tries to add one note, of which there can't be two."""
 

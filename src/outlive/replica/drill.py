@@ -4,8 +4,8 @@ Now and then one replica of the cluster has a stand-in begin with a snapshot, ex
 compares the two states. The later one is a peer's if there is a peer: then it also shows whether the copies are still
 equal. It takes place in a process of its own; here is decided when, and what follows:
 
-    passed    the log may be trimmed up to that snapshot, at every replica: peers are told
-    failed    nothing more is trimmed until one passes, and the operator is told why
+    passed    the earlier snapshot is *proven*: every replica may trim its log up to there, and peers are told
+    failed    no later snapshot is proven until one passes, and the operator is told why
     parted    equal commands led to another state: the same, and by `on_parted` all writes are refused
 
 Which replica it falls to follows from the last snapshot that is proven, so that they take turns without a word. Where
@@ -119,7 +119,7 @@ class Drill:
 
     async def run(self) -> None:
         """Look for ever; ends by being cancelled."""
-        await asyncio.to_thread(remove_tree, self._work)  # of a drill that the last process did not see to its end
+        await asyncio.to_thread(remove_tree, self._stage.home)  # of a drill that the last process did not finish
         while True:
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
             if self._due() and self._ready() and self._ordering.writable:
@@ -179,13 +179,22 @@ class Drill:
     # --- what --------------------------------------------------------------------------------------------------------
 
     async def _carry_out(self, start: Snapshot, end: Snapshot) -> None:
-        await asyncio.to_thread(remove_tree, self._stage.home)  # a stand-in that was killed has left its state there
-        await asyncio.to_thread(_lay_out, self._work, start, end)
-        if end.slot not in self._taken:
-            self._transfer.discard(end)  # or this copy would begin with it after a crash, though the peer has parted
-        if await self._copy_log(start.slot, self._ordering.status().point):
-            self._judge(self.review(await self._stage.perform(), end), start, end)
-        await asyncio.to_thread(remove_tree, self._stage.home)
+        """Raises Misuse or OSError if nothing can be concluded."""
+        drops = self._store.drops
+        try:
+            await asyncio.to_thread(_lay_out, self._stage.home, start, end)
+            if end.slot not in self._taken:
+                self._transfer.discard(end)  # or this copy would begin with it after a crash, though it may have parted
+            if not await self._copy_log(start.slot, self._ordering.status().point):
+                return
+            report = await self._stage.perform()
+        finally:
+            await asyncio.to_thread(remove_tree, self._stage.home)  # it may be what has filled the disk
+        if drops != self._store.drops:
+            raise Misuse("snapshots were dropped meanwhile, and these may have been among them")
+        if report.result != "passed" and start.manifest.version != end.manifest.version:
+            raise Misuse("a peer's snapshot is of another version, and differs", "have all replicas run the same")
+        self._judge(self.review(report, end), start, end)
 
     async def _copy_log(self, after: Slot, last: Slot) -> bool:
         """Write down the log up to `last`, part by part; False if it was trimmed meanwhile: a peer was sooner.
@@ -225,12 +234,12 @@ _HINTS = {
 }
 
 
-def _lay_out(work: Path, *snapshots: Snapshot) -> None:
-    """Give a drill snapshots of its own, which outlast those of the store."""
-    remove_tree(work)
-    work.mkdir(parents=True)
+def _lay_out(home: Path, *snapshots: Snapshot) -> None:
+    """Give a drill an empty home, and snapshots of its own, which outlast those of the store."""
+    remove_tree(home)
+    (home / WORK).mkdir(parents=True)
     for snapshot in snapshots:
-        os.link(snapshot.path, work / snapshot.path.name)
+        os.link(snapshot.path, home / WORK / snapshot.path.name)
 
 
 def copied_log(work: Path) -> list[Delivered]:

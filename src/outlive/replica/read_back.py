@@ -1,6 +1,6 @@
 """The read-back: a service that was given a snapshot has to give the same state out again, before it serves.
 
-A drill tries one snapshot in twelve, and a copy that restarts takes the newest. Without this check a restore that
+A drill tries only a few of the snapshots, and a copy that restarts takes the newest. Without this check a restore that
 forgets a field, or a start that changes a row, would cost that copy acknowledged writes. After a restart of all copies
 nobody could tell any more.
 

@@ -18,13 +18,14 @@ It all belongs in a process of its own, beside which nobody waits.
 from __future__ import annotations
 
 import asyncio
+import functools
 import itertools
 import os
 import re
 import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Literal
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -64,6 +65,22 @@ class DrillReport(msgspec.Struct, frozen=True):
     """Why it failed."""
     difference: Difference | None = None
     """Where states differ that must not, and the likely cause."""
+
+
+class Replay(NamedTuple):
+    """What one stand-in came to."""
+
+    state: Snapshot
+    outcomes: Mapping[Index, Outcome]
+    """What it answered to the commands."""
+    misread: Difference | None
+    """A sample read to which it gave another answer than the living copy."""
+    left_out: frozenset[Index]
+    """Commands that it was not given."""
+
+
+ReplayWithout = Callable[[frozenset[Index]], Awaitable[Replay]]
+"""Has a new stand-in do the same as the one before, but for these commands."""
 
 
 class Past:
@@ -155,10 +172,6 @@ class StandIn:
         self._depth = depth
         self._ignored = ignored
         self._samples = samples
-        self.misread: Difference | None = None
-        """A sample read that the last one gave another answer to than the living copy."""
-        self.outcomes: dict[Index, Outcome] = {}
-        """What the last one answered."""
         self._digest_of = AnswerDigest(places=homes)
         self._numbers = itertools.count(1)
 
@@ -172,23 +185,17 @@ class StandIn:
         """Return the first place in which the service's states in two snapshots differ."""
         return first_difference(one, other, self.room(), self._ignored)
 
-    def misanswered(self, living: Mapping[Index, Outcome], log: Sequence[Delivered]) -> dict[Index, Difference]:
-        """Return the commands that succeeded at the `living` copy, and that the last one answered otherwise."""
+    def misanswered(
+        self, replay: Replay, living: Mapping[Index, Outcome], log: Sequence[Delivered]
+    ) -> dict[Index, Difference]:
+        """Return the commands that succeeded at the `living` copy, and got another answer in the replay."""
         found = {}
         for entry in log:
             for index, command in enumerate(decode_batch(entry.batch) if entry.batch.size else (), entry.first_index):
-                theirs, ours = living.get(index), self.outcomes.get(index)
+                theirs, ours = living.get(index), replay.outcomes.get(index)
                 if theirs and ours and theirs.status < 400 and self._meaning(theirs) != self._meaning(ours):
                     found[index] = Difference(request_line(command.head), ANSWER, MISSING_STATE)
         return {index: place for index, place in found.items() if not any(map(place.is_within, self._ignored))}
-
-    def made_good(self, living: Mapping[Index, Outcome]) -> frozenset[Index]:
-        """Return the commands that the `living` copy answered with a 5xx, and the last one did not."""
-        return frozenset(
-            index
-            for index, ours in self.outcomes.items()
-            if (theirs := living.get(index)) and theirs.status >= 500 > ours.status and theirs != OUTCOME_FORGOTTEN
-        )
 
     def _meaning(self, outcome: Outcome) -> bytes:
         return without_fields(self._digest_of(outcome))
@@ -212,8 +219,8 @@ class StandIn:
         log: Sequence[Delivered] = (),
         until: Snapshot | None = None,
         left_out: frozenset[Index] = frozenset(),
-    ) -> Snapshot:
-        """Begin with a snapshot, execute `log` from there up to `until`, and return what the state is then.
+    ) -> Replay:
+        """Begin with a snapshot, and execute `log` from there up to `until`.
 
         Commands in `left_out` are not executed; what comes later in the log may set aside a command before.
         Raises OutliveError if it does not get there.
@@ -238,10 +245,9 @@ class StandIn:
         running = asyncio.create_task(recovery.run())
         try:
             await self._arrival(end, applier, restorer, running)
-            self.outcomes = applier.sessions.outcomes()
             state = await asyncio.to_thread(take_state, self._driver, store, start)
-            self.misread = await asyncio.to_thread(self._samples.differing, until or start)
-            return state
+            misread = await asyncio.to_thread(self._samples.differing, until or start)
+            return Replay(state, applier.sessions.outcomes(), misread, left_out)
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
@@ -289,77 +295,82 @@ async def carry_out(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequ
 
 
 async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered]) -> DrillReport:
-    if lost := stand_in.between(start, await stand_in.carry_on(start)):
+    restored = await stand_in.carry_on(start)
+    if lost := stand_in.between(start, restored.state):
         return not_taken_back(lost)
-    misread = await _misread(stand_in, lambda: stand_in.carry_on(start))
+    misread = await _wrong_read(restored, lambda _: stand_in.carry_on(start))
     living = SessionTable.load(end.sessions()).outcomes()
-    there, left_out = await _replayed(stand_in, start, end, log, living)
-    parted = stand_in.between(there, end)
+    replay_without = functools.partial(stand_in.carry_on, start, log, end)
+    replay = await _like_living(replay_without, living, lambda state: stand_in.between(state, end))
+    parted = stand_in.between(replay.state, end)
     if not parted:
-        misread = misread or await _wrong_answer(
-            stand_in, living, log, lambda more: stand_in.carry_on(start, log, end, left_out | more)
+        wrong = (
+            misread
+            or await _wrong_write(replay, replay_without, living, lambda one: stand_in.misanswered(one, living, log))
+            or await _wrong_read(replay, replay_without)
         )
-        return not_taken_back(misread) if misread else DrillReport("passed")
-    for state in (end, there):  # it may be the export that differs, which is no reason to refuse writes
-        if lost := stand_in.between(state, await stand_in.carry_on(state)):
+        return not_taken_back(wrong) if wrong else DrillReport("passed")
+    for state in (end, replay.state):  # it may be the export that differs, which is no reason to refuse writes
+        if lost := stand_in.between(state, (await stand_in.carry_on(state)).state):
             return not_taken_back(lost)
-    by_chance = stand_in.between(there, await stand_in.carry_on(start, log, end, left_out))
+    by_chance = stand_in.between(replay.state, (await replay_without(replay.left_out)).state)
     return DrillReport("parted", difference=by_chance or msgspec.structs.replace(parted, cause=INCOMPLETE))
 
 
-async def _wrong_answer(
-    stand_in: StandIn,
-    living: Mapping[Index, Outcome],
-    log: Sequence[Delivered],
-    replay_without: Callable[[frozenset[Index]], Awaitable[Snapshot]],
-) -> Difference | None:
-    """Return a write or a read that the last stand-in answered otherwise than the living copy.
+async def _like_living(
+    replay_without: ReplayWithout, living: Mapping[Index, Outcome], differs: Callable[[Snapshot], Difference | None]
+) -> Replay:
+    """Return a replay in which no passing failure sets the state apart from the living copy's.
 
-    A command may have failed there for a moment, and later answers may rest on that. So a write counts only if its
-    answer is also wrong in the replays without such commands. Raises Misbehaviour if there is no end of those.
-    """
-    writes, made_good = stand_in.misanswered(living, log), stand_in.made_good(living)
-    read = await _misread(stand_in, lambda: replay_without(frozenset()))
-    left_out = frozenset[Index]()
-    for _ in range(REPLAYS_MAX):
-        if not (writes and made_good):
-            return next(iter(writes.values()), read)
-        left_out |= made_good  # the next try of the same write may succeed now
-        await replay_without(left_out)
-        writes = {index: place for index, place in stand_in.misanswered(living, log).items() if index in writes}
-        made_good = stand_in.made_good(living)
-    raise Misbehaviour(NO_END)
+        a command failed here, and not there      try again: only a failure that comes twice in a row is believed
+        a command failed there, and not here      leave it out, if the state `differs`
 
-
-async def _misread(stand_in: StandIn, again: Callable[[], Awaitable[Snapshot]]) -> Difference | None:
-    """Return the read that the last stand-in got wrong. One without an answer is tried `again`, in case of a kill."""
-    first = stand_in.misread
-    if first is None or first.at != NO_ANSWER:
-        return first
-    await again()
-    return msgspec.structs.replace(first, at=ANSWER) if stand_in.misread == first else stand_in.misread
-
-
-async def _replayed(
-    stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered], living: Mapping[Index, Outcome]
-) -> tuple[Snapshot, frozenset[Index]]:
-    """Return the state that the log leads to, and which commands had to be left out for it.
-
-    A command may fail for a moment, at living copies or here. A living copy is rebuilt then, and so is the stand-in:
-    otherwise one locked file would stop all writes. Raises Misbehaviour if there is no end of that.
+    A living copy is rebuilt in the same cases. Otherwise one locked file would stop all writes.
+    Raises Misbehaviour if there is no end of that.
     """
     failed_there, succeeded = _failed(living), {index for index, outcome in living.items() if outcome.status < 400}
     left_out = failed_here = frozenset[Index]()
     for _ in range(REPLAYS_MAX):
-        state = await stand_in.carry_on(start, log, end, left_out)
-        failed = _failed(stand_in.outcomes)
-        broke_off = {index for index, outcome in stand_in.outcomes.items() if outcome.status == 502} & succeeded
+        replay = await replay_without(left_out)
+        failed = _failed(replay.outcomes)
+        broke_off = {index for index, outcome in replay.outcomes.items() if outcome.status == 502} & succeeded
         made_good = failed_there - failed - left_out
         failed_before, failed_here = failed_here, (failed - failed_there) | broke_off
-        if failed_here <= failed_before and not (made_good and stand_in.between(state, end)):
-            return state, left_out
+        if failed_here <= failed_before and not (made_good and differs(replay.state)):
+            return replay
         left_out |= made_good
     raise Misbehaviour(NO_END)
+
+
+async def _wrong_write(
+    replay: Replay,
+    replay_without: ReplayWithout,
+    living: Mapping[Index, Outcome],
+    misanswered: Callable[[Replay], dict[Index, Difference]],
+) -> Difference | None:
+    """Return the first write to which a replay gave another answer than the living copy.
+
+    That answer may rest on a command that had no effect there. Any 5xx may be one, even a 502. So a write counts only
+    if it is also wrong in the replays without those. Raises Misbehaviour if there is no end of them.
+    """
+    in_doubt = {index for index, outcome in living.items() if outcome.status >= 500 and outcome != OUTCOME_FORGOTTEN}
+    wrong = misanswered(replay)
+    for _ in range(REPLAYS_MAX):  # without one try of a write, the next may succeed
+        executed = {index for index, outcome in replay.outcomes.items() if outcome.status < 500} & in_doubt
+        if not (wrong and executed):
+            return next(iter(wrong.values()), None)
+        replay = await replay_without(replay.left_out | executed)
+        wrong = {index: place for index, place in misanswered(replay).items() if index in wrong}
+    raise Misbehaviour(NO_END)
+
+
+async def _wrong_read(replay: Replay, replay_without: ReplayWithout) -> Difference | None:
+    """Return the read that a replay got wrong. One without an answer is tried again, in case of a kill."""
+    first = replay.misread
+    if first is None or first.at != NO_ANSWER:
+        return first
+    second = (await replay_without(replay.left_out)).misread
+    return msgspec.structs.replace(first, at=ANSWER) if second == first else second
 
 
 def _failed(outcomes: Mapping[Index, Outcome]) -> frozenset[Index]:
