@@ -364,6 +364,8 @@ async def test_options_may_go_only_so_far(door: Door) -> None:
         b"/sta%09te",
         b"/state%00x",
         b"/state%23x",
+        b"/state%FF",
+        b"/st%C3ate",
         b"/state.json",
         b"/\\state",
         b"/state;x",

@@ -23,7 +23,7 @@ import msgspec
 
 from outlive import limits
 from outlive.intercept.connection import Respond
-from outlive.intercept.policy import Mode, Route, RoutePolicy
+from outlive.intercept.policy import Mode, Route, RoutePolicy, only_utf8
 from outlive.protocols.canonical import canonical_call
 from outlive.protocols.fields import METHOD_OVERRIDES, SAFE_METHODS
 from outlive.protocols.keys import MEANT, fingerprint_of, is_key, scoped_key
@@ -191,7 +191,7 @@ class Front:
         They differ in what a ".." takes back, and in where the host ends after a leading "//". So with one of those,
         the last name of a private path is enough.
         """
-        names = _SEPARATORS.split(unquote_to_bytes(target.partition(b"?")[0]).lower())
+        names = _SEPARATORS.split(only_utf8(unquote_to_bytes(target.partition(b"?")[0])).lower())
         unclear = b".." in names or names[:2] == [b"", b""]
         named = unclear and any(posixpath.basename(path) in names for path in self._private)
         return named or not self._private.isdisjoint(_readings(target))
@@ -250,7 +250,7 @@ def _refuse(request: Request, route: Route) -> Outcome | None:
 
 def _readings(target: bytes) -> set[bytes]:
     """Return the paths that a lenient service may read in a target, so that none is reached by a disguise."""
-    path = unquote_to_bytes(_PARAMETERS.sub(b"", target.partition(b"?")[0]))
+    path = only_utf8(unquote_to_bytes(_PARAMETERS.sub(b"", target.partition(b"?")[0])))
     plain = [_PARAMETERS.sub(b"", each).replace(b"\\", b"/") for each in (path, path.partition(b"?")[0])]
     # A pattern's "$" matches before a newline, and Rails takes what follows a dot for a format.
     plain += [cut for each in plain for cut in (_UNSEEN.sub(b"", each), _ENDING.sub(b"", each))]

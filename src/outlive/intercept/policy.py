@@ -6,10 +6,10 @@ stands for anything within a segment, `**` for anything at all. GET in a route c
 the same handler.
 
 Where routes are set, a path that could be understood in two ways (dot segments, doubled or encoded slashes,
-backslashes, path parameters, broken escapes) matches none. It is ordered if any path with its method may be, so that no
-write gets by. Else it reads: an ordered read that answers by chance would stop all writes. For the same reason an
-ordered route matches whatever the case, with or without a slash at the end: Express takes those for the same. And any
-other route has to match without decoding too: for Express, /%73earch is not /search.
+backslashes, path parameters, broken escapes, bytes that are not UTF-8) matches none. It is ordered if any path with its
+method may be, so that no write gets by. Else it reads: an ordered read that answers by chance would stop all writes.
+So that no write gets by, an ordered route also matches whatever the case, with or without a slash at the end: Express
+takes those for the same. Any other route has to match without decoding too: for Express, /%73earch is not /search.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class RoutePolicy:
             return default
         path = target.partition(b"?")[0]
         decoded = unquote_to_bytes(path)
-        if _TWOFOLD.search(path) or _TWOFOLD.search(decoded):
+        if _TWOFOLD.search(path) or _TWOFOLD.search(decoded) or only_utf8(decoded) != decoded:
             possible = (route for _, methods, route in self._routes if not methods or method in methods)
             ordered = [route for route in possible if route.mode is Mode.ORDERED]
             keyed = any(route.key_required for route in ordered)
@@ -79,6 +79,11 @@ class RoutePolicy:
             if matches and (route.mode is Mode.ORDERED or decoded == path or pattern.fullmatch(_as_sent(path))):
                 return route
         return default
+
+
+def only_utf8(path: bytes) -> bytes:
+    """Return a decoded path without the bytes that are not UTF-8. Bottle drops them before it routes."""
+    return path if path.isascii() else path.decode(errors="ignore").encode()
 
 
 def _as_sent(path: bytes) -> bytes:
