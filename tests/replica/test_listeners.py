@@ -164,11 +164,22 @@ while True:
     signal.pause()
 """
 """A master with a router, as uWSGI's. At a signal it starts a worker."""
+NODE_ON_DEMAND = """
+const cluster = require("cluster")
+if (cluster.isPrimary) require("http").createServer().listen(process.env.PORT, "127.0.0.1")
+process.on("SIGUSR1", () => cluster.fork())
+"""
 
 
-async def test_the_end_of_a_worker_that_came_later_is_the_end_of_the_service(tmp_path: Path) -> None:
-    address, command = free_address(), [sys.executable, "-c", ON_DEMAND]
-    variables = {"PORT": address.rpartition(":")[2]}
+@pytest.mark.parametrize(
+    ("program", "text"), [(sys.executable, ON_DEMAND), ("node", NODE_ON_DEMAND)], ids=["fork", "node"]
+)
+async def test_the_end_of_a_worker_that_came_later_is_the_end_of_the_service(
+    tmp_path: Path, program: str, text: str
+) -> None:
+    (tmp_path / "server").write_text(text)
+    address, command = free_address(), [program, str(tmp_path / "server")]
+    variables = {"PORT": address.rpartition(":")[2], "PATH": os.environ["PATH"]}
     service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
     try:
         service.watches_late_workers = True
@@ -182,6 +193,7 @@ async def test_the_end_of_a_worker_that_came_later_is_the_end_of_the_service(tmp
         assert not ending.done(), "a worker that comes is no end"
         worker.kill()
         await until(ending.done)
-        assert [child.status() for child in master.children()].count(psutil.STATUS_ZOMBIE) == 1
+        living = [master, *before]
+        assert psutil.STATUS_ZOMBIE not in [each.status() for each in living], "only the worker has ended"
     finally:
         await service.close()

@@ -100,6 +100,24 @@ def siblings(servers: Collection[int]) -> dict[int, set[Address]]:
     return {}
 
 
+def late_workers(servers: Collection[int]) -> list[int]:
+    """Return the workers that these processes have started since they were found to be the service. Blocks.
+
+    A process that we may not look at may be any helper. One of Node's cluster module is a worker, even as the first.
+    """
+    workers = [pid for pid, places in siblings(servers).items() if UNSEEN not in places]
+    for pid in servers:
+        with contextlib.suppress(psutil.Error):  # it has ended, which `Lives` tells
+            workers += (child.pid for child in psutil.Process(pid).children() if _is_node_worker(child))
+    return [pid for pid in workers if pid not in servers]
+
+
+def _is_node_worker(process: psutil.Process) -> bool:
+    with contextlib.suppress(psutil.Error):
+        return _NODE_WORKER in process.environ()
+    return False
+
+
 def _started_at(pid: int) -> float:
     """Return when a process started, by CLOCK_BOOTTIME."""
     return int(_stat(pid)[_STARTED]) / os.sysconf("SC_CLK_TCK")

@@ -35,8 +35,8 @@ from outlive.replica.listeners import (
     Lives,
     has_late_sibling,
     has_several_workers,
+    late_workers,
     listening,
-    siblings,
     sockets_at,
 )
 from outlive.replica.place import Place
@@ -220,9 +220,8 @@ class ChildService:
     async def _watch_late_workers(self, lives: Lives, seen: set[int]) -> set[int]:
         """Look for workers if there are other processes than those `seen`, and return those that there are."""
         now = {*self._processes.started()}
-        workers = await asyncio.to_thread(siblings, self._servers) if now != seen else {}
+        late = await asyncio.to_thread(late_workers, self._servers) if now != seen else []
         if lives is self._lives and self._process is not None and not lives.ended.is_set():
-            late = [pid for pid, places in workers.items() if UNSEEN not in places]  # else it may be any helper
             for pid in late:
                 lives.add(pid)
             if late:
