@@ -15,7 +15,8 @@ from outlive import limits
 from outlive.durable import replace_file
 from outlive.ops.view import doubts
 from outlive.replica import kept_ledger, majority
-from outlive.replica.answers import NOISE
+from outlive.replica.answers import NOISE, UNKNOWN
+from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.letters import letter
 from outlive.replica.majority import Majority, MajorityOptions, Trouble
 from outlive.replica.notes import Resume, SetAside
@@ -315,3 +316,51 @@ async def test_a_service_that_keeps_its_state_is_in_doubt_until_it_fails_a_faile
     if status is not None:
         three.answer(THREE, 1, status=status)
     assert three.start(THREE, first_life=False).wrong_at == wrong_at
+
+
+@pytest.mark.parametrize(
+    ("before", "status", "wrong_at"),
+    [("sent", None, 1), ("sent", 500, 0), ("restarted", None, 1), ("not sent", None, 0)],
+)
+async def test_so_it_is_if_the_others_fail_while_it_may_have_the_command(
+    tmp_path: Path, before: str, status: int | None, wrong_at: int
+) -> None:
+    three = Three(tmp_path, 1)
+    late = three.views[THREE]
+    late.agreement.keeps_each_answer = True
+    if before != "restarted":  # else the service has not told its index yet
+        late.is_sound_until(0)
+    if before == "sent":
+        late.before_sending(1)
+    for me in (ONE, TWO):
+        three.answer(me, 1, status=500)
+    await until(lambda: late.agreement.agreed == 1)
+    if status is not None:
+        three.answer(THREE, 1, status=status)
+    assert three.start(THREE, first_life=False).wrong_at == wrong_at
+
+
+async def test_an_answer_that_is_only_assumed_lifts_no_doubt(tmp_path: Path) -> None:
+    three = Three(tmp_path, 1)
+    killed = three.views[THREE]
+    killed.agreement.keeps_each_answer = True
+    for me in (ONE, TWO):
+        three.answer(me, 1, status=500)
+    await until(lambda: killed.agreement.agreed == 1)
+    killed.record(1, command(1), OUTCOME_FORGOTTEN, UNKNOWN, more=False)
+    assert killed.wrong_at == 1
+
+
+@pytest.mark.parametrize(("status", "wrong_at"), [(500, 1), (429, 1), (201, 0)])
+async def test_a_copy_that_lost_its_answer_is_rebuilt_if_it_goes_with_a_failure(
+    tmp_path: Path, status: int, wrong_at: int
+) -> None:
+    """Its service has stored the index. Whether it has stored the effect, nobody knows."""
+    three = Three(tmp_path, 1)
+    killed = three.views[THREE]
+    killed.agreement.keeps_each_answer = True
+    killed.is_sound_until(1)
+    killed.record(1, command(1), OUTCOME_FORGOTTEN, UNKNOWN, more=False)
+    three.answer(ONE, 1, status=status)
+    await until(lambda: killed.agreement.agreed == 1)
+    assert (killed.wrong_at, bool(three.troubles[THREE])) == (wrong_at, bool(wrong_at))

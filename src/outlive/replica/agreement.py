@@ -45,10 +45,11 @@ from outlive.replica.answers import (
     SAID_503,
     UNKNOWN,
     Ledger,
-    any_server_error,
     excused,
+    first_unheard_error,
     first_wrongly_executed,
     is_made_good,
+    is_sure_error,
     matching_count,
     of_other_requests,
     status_of,
@@ -116,6 +117,8 @@ class Agreement:
         """Whether a replica has committed itself not to answer a command that it has not answered yet."""
         self.on_wrong_past: Callable[[Index], None] = lambda index: None
         """Is told of an answer that this copy gave and the majority did not, where no rebuild follows at once."""
+        self.on_failed_elsewhere: Callable[[Index], None] = lambda index: None
+        """Is told of a command that counts as failed by the word of peers, while this copy's answer is not known."""
         self.next_set_aside: Callable[[Index], Index] = lambda first: FOR_EVER
         """Returns the first command from there on that the log says not to execute."""
         self.keeps_each_answer = False
@@ -234,8 +237,7 @@ class Agreement:
 
     def may_be_made_good(self, index: Index) -> bool:
         """Say whether the answer on record is a 5xx, which a copy that is given the command now may not repeat."""
-        answer = self._ledger.get(index)
-        return surely_failed(answer) and any_server_error(answer)
+        return is_sure_error(self._ledger.get(index))
 
     def said_503(self, index: Index) -> bool:
         """Say whether it is known that the answer to a command was 503, or a drill has it count so."""
@@ -461,6 +463,8 @@ class Agreement:
         told = (peer.digests(index, index) for peer in self._peers.values())
         answer = next((digest for digest in told if digest not in (b"", UNKNOWN)), b"")
         if answer:
+            if surely_failed(answer):
+                self.on_failed_elsewhere(index)
             self._ledger.put(index, answer)
             self._flush_soon(more=False)
 
@@ -492,6 +496,8 @@ class Agreement:
                 begin, end = begin * DIGEST_BYTES, end * DIGEST_BYTES
                 digests = digests[:begin] + excused(digests[begin:end], lost=lost) + digests[end:]
         own = self._ledger.run(first, self.agreed)
+        if self.keeps_each_answer and (unheard := first_unheard_error(own, digests)) is not None:
+            self.on_failed_elsewhere(first + unheard)
         self._ledger.put(first, digests)
         same = first_wrongly_executed(own, digests, matching_count(own, digests))
         if same < len(own) // DIGEST_BYTES:

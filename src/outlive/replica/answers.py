@@ -143,6 +143,11 @@ def surely_failed(digest: bytes) -> bool:
     return _code(digest) >= 400 and _code(digest) != 502
 
 
+def is_sure_error(digest: bytes) -> bool:
+    """Say whether the service failed with a 5xx, which it may not do again."""
+    return surely_failed(digest) and _code(digest) >= 500
+
+
 def may_be_transient(agreed: bytes, ours: bytes) -> bool:
     """Say whether a copy did worse than the majority, as one does that is loading, locked, or out of room."""
     theirs, status = _code(agreed), _code(ours)
@@ -222,6 +227,15 @@ def first_wrongly_executed(own: bytes, agreed: bytes, count: int) -> int:
     starts = range(0, count * DIGEST_BYTES if UNKNOWN in own else 0, DIGEST_BYTES)
     kept = (at for at in starts if own.startswith(UNKNOWN, at) and agreed.startswith(NOT_EXECUTED, at))
     return next(kept, count * DIGEST_BYTES) // DIGEST_BYTES
+
+
+def first_unheard_error(own: bytes, agreed: bytes) -> int | None:
+    """Return the first place where the agreed answer is a 5xx, and a copy has none of its own, or has forgotten it."""
+    for start in range(0, len(agreed), DIGEST_BYTES):
+        place = slice(start, start + DIGEST_BYTES)
+        if own[place] in (b"", UNKNOWN) and is_sure_error(agreed[place]):
+            return start // DIGEST_BYTES
+    return None
 
 
 def _agree(one: bytes, other: bytes) -> bool:

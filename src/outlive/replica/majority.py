@@ -86,6 +86,7 @@ class Trouble(NamedTuple):
 
 SET_ASIDE = "a command that was executed here is set aside"
 RETRIED = "all copies execute anew what followed, since they may differ"
+UNHEARD = "it may have stored a command that failed at other copies, and its own answer was lost"
 FORGOTTEN = "nobody can tell any more what the majority answered"
 
 
@@ -141,7 +142,9 @@ class Majority:
         self._wrong = directory / "wrong"
         self._wrong_at = self._wrong_kept = _read_mark(self._wrong)
         self._marked_at: Index = 0
-        """The last command for which `before_sending` has set `wrong_at`."""
+        """The last command for which `wrong_at` was set until its answer is heard."""
+        self._may_hold: Index = FOR_EVER
+        """The last command that a service which keeps its own state may have stored."""
         self._loop = asyncio.get_running_loop()
         self._stood_at = self._loop.time()
         """When the service was started, or its state was put in."""
@@ -158,6 +161,7 @@ class Majority:
         self.agreement.on_minority = self._on_minority
         self.agreement.on_split = self._on_split
         self.agreement.on_wrong_past = self.differs_since
+        self.agreement.on_failed_elsewhere = self._on_failed_elsewhere
         self.agreement.next_set_aside = self.rulings.next_set_aside
         self.agreement.never_answers = self.rulings.never_answers
         self.rulings.on_ruled = self._on_ruled
@@ -178,13 +182,23 @@ class Majority:
             retrial.restart(index)
 
     def before_sending(self, index: Index) -> None:
-        """Have a service that keeps its own state count as differing while it gets a command that had failed.
+        """Take note that the service is about to get a command."""
+        self._may_hold = index
+        if self.agreement.keeps_each_answer and self.agreement.may_be_made_good(index):
+            self._on_failed_elsewhere(index)
 
-        It may store that now, and be ended before its answer is heard. Its last index would not tell.
+    def _on_failed_elsewhere(self, index: Index) -> None:
+        """Have a service that keeps its own state count as differing, until it is heard to fail this command too.
+
+        It may store the command and be ended before its answer is heard. Its last index would not tell.
         """
-        if self.agreement.keeps_each_answer and not self._wrong_at and self.agreement.may_be_made_good(index):
+        if not self.agreement.keeps_each_answer or index > self._may_hold:
+            return
+        if not self._wrong_at:
             self._marked_at = index
-            self.differs_since(index)
+        self.differs_since(index)
+        if index <= self.agreement.executed:  # its answer is lost
+            self._begin_again(index, UNHEARD)
 
     def record(self, index: Index, command: Command, outcome: Outcome, answer: bytes, *, more: bool) -> None:
         """Take this copy's answer at the next index, and its digest; `more` commands follow at once."""
@@ -205,8 +219,8 @@ class Majority:
             self._maybe_lost.append((index, what))
             log.warning("a request that fails now may have succeeded before", what=what)
         self.agreement.record(index, answer, more=more)
-        if index == self._marked_at == self._wrong_at and not self.agreement.differs:
-            self.differs_no_more()
+        if index == self._marked_at == self._wrong_at and answer != UNKNOWN and not self.agreement.differs:
+            self.is_sound_until(index)
         if self.agreement.keeps_each_answer and surely_failed(answer) and index > self.agreement.agreed:
             self._secure_failure(index)
 
@@ -307,9 +321,9 @@ class Majority:
         self._wrong_at = min(index, self._wrong_at or index)
         self._keep_wrong()
 
-    def differs_no_more(self) -> None:
-        """Take note that the service holds none of that now."""
-        self._wrong_at = 0
+    def is_sound_until(self, last: Index) -> None:
+        """Take note that the service holds the commands up to `last`, and nothing else."""
+        self._wrong_at, self._may_hold = 0, last
         self._keep_wrong()
 
     def _keep_wrong(self) -> None:
