@@ -340,18 +340,19 @@ async def test_so_it_is_if_the_others_fail_while_it_may_have_the_command(
     assert three.start(THREE, first_life=False).wrong_at == wrong_at
 
 
-async def test_an_answer_that_is_only_assumed_lifts_no_doubt(tmp_path: Path) -> None:
+@pytest.mark.parametrize("status", [500, 502])
+async def test_an_answer_that_is_only_assumed_lifts_no_doubt(tmp_path: Path, status: int) -> None:
     three = Three(tmp_path, 1)
     killed = three.views[THREE]
     killed.agreement.keeps_each_answer = True
     for me in (ONE, TWO):
-        three.answer(me, 1, status=500)
+        three.answer(me, 1, status=status)
     await until(lambda: killed.agreement.agreed == 1)
     killed.record(1, command(1), OUTCOME_FORGOTTEN, UNKNOWN, more=False)
     assert killed.wrong_at == 1
 
 
-@pytest.mark.parametrize(("status", "wrong_at"), [(500, 1), (429, 1), (201, 0)])
+@pytest.mark.parametrize(("status", "wrong_at"), [(500, 1), (502, 1), (429, 1), (201, 0)])
 async def test_a_copy_that_lost_its_answer_is_rebuilt_if_it_goes_with_a_failure(
     tmp_path: Path, status: int, wrong_at: int
 ) -> None:

@@ -45,12 +45,13 @@ from outlive.replica.answers import (
     SAID_503,
     UNKNOWN,
     Ledger,
+    any_server_error,
     excused,
     first_unheard_error,
     first_wrongly_executed,
     is_made_good,
-    is_sure_error,
     matching_count,
+    may_have_failed,
     of_other_requests,
     status_of,
     surely_failed,
@@ -235,9 +236,9 @@ class Agreement:
         """Say whether a majority has refused a command, or failed at it."""
         return index <= self.agreed and surely_failed(self._ledger.get(index))
 
-    def may_be_made_good(self, index: Index) -> bool:
+    def has_server_error(self, index: Index) -> bool:
         """Say whether the answer on record is a 5xx, which a copy that is given the command now may not repeat."""
-        return is_sure_error(self._ledger.get(index))
+        return any_server_error(self._ledger.get(index))
 
     def said_503(self, index: Index) -> bool:
         """Say whether it is known that the answer to a command was 503, or a drill has it count so."""
@@ -463,7 +464,7 @@ class Agreement:
         told = (peer.digests(index, index) for peer in self._peers.values())
         answer = next((digest for digest in told if digest not in (b"", UNKNOWN)), b"")
         if answer:
-            if surely_failed(answer):
+            if may_have_failed(answer):
                 self.on_failed_elsewhere(index)
             self._ledger.put(index, answer)
             self._flush_soon(more=False)

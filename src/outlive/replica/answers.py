@@ -143,9 +143,9 @@ def surely_failed(digest: bytes) -> bool:
     return _code(digest) >= 400 and _code(digest) != 502
 
 
-def is_sure_error(digest: bytes) -> bool:
-    """Say whether the service failed with a 5xx, which it may not do again."""
-    return surely_failed(digest) and _code(digest) >= 500
+def may_have_failed(digest: bytes) -> bool:
+    """Say whether the command may have had no effect."""
+    return _code(digest) >= 400
 
 
 def may_be_transient(agreed: bytes, ours: bytes) -> bool:
@@ -233,7 +233,7 @@ def first_unheard_error(own: bytes, agreed: bytes) -> int | None:
     """Return the first place where the agreed answer is a 5xx, and a copy has none of its own, or has forgotten it."""
     for start in range(0, len(agreed), DIGEST_BYTES):
         place = slice(start, start + DIGEST_BYTES)
-        if own[place] in (b"", UNKNOWN) and is_sure_error(agreed[place]):
+        if own[place] in (b"", UNKNOWN) and any_server_error(agreed[place]):
             return start // DIGEST_BYTES
     return None
 

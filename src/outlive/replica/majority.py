@@ -184,7 +184,7 @@ class Majority:
     def before_sending(self, index: Index) -> None:
         """Take note that the service is about to get a command."""
         self._may_hold = index
-        if self.agreement.keeps_each_answer and self.agreement.may_be_made_good(index):
+        if self.agreement.keeps_each_answer and self.agreement.has_server_error(index):
             self._on_failed_elsewhere(index)
 
     def _on_failed_elsewhere(self, index: Index) -> None:
