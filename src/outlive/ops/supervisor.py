@@ -104,8 +104,9 @@ class Supervisor:
     def _admit(self, cluster: ClusterInfo, version: Version, *, keep_log: bool) -> ClusterInfo:
         """Return the cluster with this version on record, and tell the user which data it goes on with."""
         run, directory, note = self._run, self._directory, self._display.note
-        if run.files and not cluster.versions:
-            note(f"a new cluster begins with a copy of {run.files}, and keeps its data in {directory.path}")
+        if not cluster.versions:
+            start = f"with a copy of {run.files}" if run.files else "with an empty log"
+            note(f"a new cluster begins {start}, and keeps its data in {directory.path}")
         if self._project.whole and cluster.versions:
             if cluster.versions[0].files != version.files:
                 note(f"{cluster.versions[0].change_to(version)}: {NOT_TAKEN}")
