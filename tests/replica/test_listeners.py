@@ -11,13 +11,14 @@ from pathlib import Path
 import psutil
 import pytest
 import uvloop
+from structlog.testing import capture_logs
 from tests.replica.parts import free_address, until
 from tests.replica.test_service import LISTEN, nothing
 
-from outlive.replica.listeners import Lives, listening, sockets_at
+from outlive.replica.listeners import Lives, listening, siblings, sockets_at
 from outlive.replica.place import Place
 from outlive.replica.processes import processes_of
-from outlive.replica.service import ChildService
+from outlive.replica.service import UNWATCHED, ChildService
 
 TWO = """
 import os, socket, sys
@@ -46,6 +47,19 @@ async def test_each_process_is_known_by_where_it_listens() -> None:
     os.killpg(process.pid, signal.SIGKILL)
     await process.wait()
     assert listening([process.pid]) == {}
+
+
+@pytest.mark.parametrize("port", [1, 2])
+async def test_only_who_shares_a_socket_with_a_child_is_a_master(port: int) -> None:
+    """Another may have started a database, and its later children are no workers."""
+    known, late = (
+        await start("input()"),
+        await start("import socket; s = socket.create_server(('127.0.0.1', 0)); input()"),
+    )
+    await until(lambda: listening([late.pid]))
+    found = siblings({os.getpid(): {("127.0.0.1", 1)}, known.pid: {("127.0.0.1", port)}})
+    await asyncio.gather(known.communicate(b"\n"), late.communicate(b"\n"))
+    assert (late.pid in found) == (port == 1)
 
 
 async def test_a_process_that_becomes_another_program_has_ended() -> None:
@@ -197,3 +211,43 @@ async def test_the_end_of_a_worker_that_came_later_is_the_end_of_the_service(
         assert psutil.STATUS_ZOMBIE not in [each.status() for each in living], "only the worker has ended"
     finally:
         await service.close()
+
+
+BEHIND_A_PROXY = """
+import http.server, os, signal, socket
+signal.signal(signal.SIGUSR1, lambda *_: os.fork())
+ready, tell = os.pipe()
+if not os.fork():
+    listener = socket.create_server(("127.0.0.1", 0))
+    if os.environ["HAS_WORKER"] and not os.fork():
+        signal.pause()
+    os.write(tell, b"up")
+    while True:
+        signal.pause()
+os.read(ready, 2)
+http.server.HTTPServer(("127.0.0.1", int(os.environ["PORT"])), http.server.BaseHTTPRequestHandler).serve_forever()
+"""
+"""A master on another port than the service's, as uWSGI is behind nginx. At a signal it starts a worker."""
+
+
+@pytest.mark.parametrize("has_worker", [True, False])
+async def test_a_late_worker_behind_a_proxy_is_watched_or_named(tmp_path: Path, has_worker: bool) -> None:
+    """The first child of a master can't be told from one of a process pool, whose end means nothing."""
+    address, command = free_address(), [sys.executable, "-c", BEHIND_A_PROXY]
+    variables = {"PORT": address.rpartition(":")[2], "HAS_WORKER": "yes" * has_worker}
+    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
+    try:
+        service.watches_late_workers = True
+        await service.start_fresh()
+        (master,) = psutil.Process(service.pid).children()
+        before, ending = master.children(), asyncio.create_task(service.wait_ended())
+        with capture_logs() as logs:
+            master.send_signal(signal.SIGUSR1)
+            await until(lambda: len(master.children()) > len(before))
+            (worker,) = {*master.children()} - {*before}
+            await until(lambda: logs or worker.pid in service._lives._descriptors)
+        assert [(line["event"], line["pid"]) for line in logs] == ([] if has_worker else [(UNWATCHED, worker.pid)])
+        assert (worker.pid in service._lives._descriptors) == has_worker
+    finally:
+        await service.close()
+    await ending

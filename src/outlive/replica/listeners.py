@@ -13,12 +13,14 @@ import contextlib
 import glob
 import itertools
 import os
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 
 import psutil
 
 from outlive.addresses import Address
 
+Listeners = Mapping[int, set[Address]]
+"""Where processes listen."""
 UNSEEN: Address = ("", 0)
 _NODE_WORKER = "NODE_UNIQUE_ID"
 """In the environment of those that Node's cluster module starts, as pm2 does: the first process listens for them."""
@@ -83,33 +85,39 @@ def has_several_workers(servers: Collection[int]) -> bool:
     return len({_stat(pid)[_PARENT] for pid in servers}) < len(servers)
 
 
-def has_late_sibling(servers: Collection[int], since: float) -> bool:
+def has_late_sibling(listeners: Listeners, since: float) -> bool:
     """Say whether a server that forks its workers has started another one since that time. Blocks.
 
     In a graceful reload the new worker, which is empty, answers while the old one still lives.
     """
-    return any(_started_at(pid) > since for pid in siblings(servers))
+    return any(_started_at(pid) > since for pid in siblings(listeners))
 
 
-def siblings(servers: Collection[int]) -> dict[int, set[Address]]:
-    """Return the other workers of a server that forks them, and where they listen. Blocks."""
+def siblings(listeners: Listeners) -> Listeners:
+    """Return the other workers of a server that forks them. A master shares a socket with a child. Blocks."""
     with contextlib.suppress(psutil.Error):  # one has ended, which `Lives` tells
-        masters = {psutil.Process(pid).ppid() for pid in servers} & {*servers}
-        children = [child for pid in masters for child in psutil.Process(pid).children() if child.pid not in servers]
+        parents = ((psutil.Process(pid).ppid(), places) for pid, places in listeners.items())
+        masters = {pid for pid, places in parents if pid in listeners and places & {UNSEEN, *listeners[pid]}}
+        children = [child for pid in masters for child in psutil.Process(pid).children() if child.pid not in listeners]
         return listening(child.pid for child in children)
     return {}
 
 
-def late_workers(servers: Collection[int]) -> list[int]:
-    """Return the workers that these processes have started since they were found to be the service. Blocks.
+def late_children(listeners: Listeners) -> tuple[list[int], list[int]]:
+    """Return the new children of these processes that listen: those that are workers, and those that may be. Blocks.
 
-    A process that we may not look at may be any helper. One of Node's cluster module is a worker, even as the first.
+    A worker is known by an older sibling, or by Node's cluster module. Any other child may only have inherited the
+    socket, as a process pool does, and is meant to end. One that we may not look at may be any helper.
     """
-    workers = [pid for pid, places in siblings(servers).items() if UNSEEN not in places]
-    for pid in servers:
+    workers = {pid for pid, places in siblings(listeners).items() if UNSEEN not in places}
+    children: list[psutil.Process] = []
+    for pid in listeners:
         with contextlib.suppress(psutil.Error):  # it has ended, which `Lives` tells
-            workers += (child.pid for child in psutil.Process(pid).children() if _is_node_worker(child))
-    return [pid for pid in workers if pid not in servers]
+            children += (child for child in psutil.Process(pid).children() if child.pid not in listeners)
+    workers |= {child.pid for child in children if _is_node_worker(child)}
+    others = listening(child.pid for child in children if child.pid not in workers)
+    held = set().union(*listeners.values()) - {UNSEEN}
+    return [*workers], [pid for pid, places in others.items() if places & held]
 
 
 def _is_node_worker(process: psutil.Process) -> bool:

@@ -32,10 +32,11 @@ from outlive.errors import Misuse, NetworkRefused
 from outlive.replica.heartbeat import LOOK_SECONDS, lack, listens
 from outlive.replica.listeners import (
     UNSEEN,
+    Listeners,
     Lives,
     has_late_sibling,
     has_several_workers,
-    late_workers,
+    late_children,
     listening,
     sockets_at,
 )
@@ -46,6 +47,8 @@ log = structlog.get_logger(room="replica")
 
 NOT_UP = "service does not come up"
 ONE_WORKER = "if its state is in memory, run just one: each has its own, so reads miss writes"
+UNWATCHED = "a process that holds the service's socket came after its start, and is not watched"
+START_WORKER = "if that is a worker with state in memory, give --ready a path that only the worker answers"
 TELL_PORT = "have it read HOST and PORT, or give it {port} in its command"
 STRANGER = "somebody else listens on its port"
 LATE_WORKER_SECONDS = 0.25
@@ -134,6 +137,10 @@ class ChildService:
         self._process: asyncio.subprocess.Process | None = None
         self._lives = Lives()
         self._servers: list[int] = []
+        """The processes that listened on the service's port when it came up."""
+        self._listeners: Listeners = {}
+        """Those that listened anywhere, as an application server does behind nginx."""
+        self._told_unwatched = False
         self._up_at = 0.0
 
     async def start_fresh(self, prepare: Prepare | None = None, *, anew: bool = False) -> None:
@@ -153,7 +160,8 @@ class ChildService:
                 self._lives.settle(await asyncio.to_thread(sockets_at, self._port, servers) if self._in_memory else ())
                 self.several_workers = False
                 self._look_for_several(servers)
-                self._servers, self._up_at = servers, time.clock_gettime(time.CLOCK_BOOTTIME)
+                self._servers, self._listeners = servers, places
+                self._up_at = time.clock_gettime(time.CLOCK_BOOTTIME)
                 return
             self._tell_not_up(attempt, lacking, await self._elsewhere(places))
 
@@ -203,7 +211,7 @@ class ChildService:
 
     def has_new_worker(self) -> bool:
         """Say whether a worker has come that was not there from the start. Blocks."""
-        return has_late_sibling(self._servers, self._up_at + limits.WORKERS_START_SECONDS)
+        return has_late_sibling(self._listeners, self._up_at + limits.WORKERS_START_SECONDS)
 
     async def wait_ended(self) -> None:
         """Return once the process has died, or another that held the service's socket."""
@@ -220,12 +228,15 @@ class ChildService:
     async def _watch_late_workers(self, lives: Lives, seen: set[int]) -> set[int]:
         """Look for workers if there are other processes than those `seen`, and return those that there are."""
         now = {*self._processes.started()}
-        late = await asyncio.to_thread(late_workers, self._servers) if now != seen else []
+        late, unwatched = await asyncio.to_thread(late_children, self._listeners) if now != seen else ([], [])
         if lives is self._lives and self._process is not None and not lives.ended.is_set():
             for pid in late:
                 lives.add(pid)
             if late:
                 self._look_for_several([*self._servers, *late])
+            if unwatched and not self._told_unwatched:
+                self._told_unwatched = True
+                log.warning(UNWATCHED, pid=unwatched[0], hint=START_WORKER)
         return now
 
     async def end(self) -> None:
@@ -334,7 +345,7 @@ class ChildService:
         if elsewhere := await self._elsewhere(await self._listening()):
             self._tell_not_up(attempt, "", elsewhere)
         elif await listens(self._host, self._port) is False:
-            log.warning("nobody listens on the service's port yet", port=self._port, hint=TELL_PORT)
+            log.warning("nobody listens on the service's port yet", port=self._port, hint=f"if that lasts, {TELL_PORT}")
 
     async def _elsewhere(self, places: Mapping[int, set[Address]]) -> str:
         """Name where its processes listen, if it can't be reached at its own address; the port may be the right one."""
