@@ -178,22 +178,11 @@ while True:
     signal.pause()
 """
 """A master with a router, as uWSGI's. At a signal it starts a worker."""
-NODE_ON_DEMAND = """
-const cluster = require("cluster")
-if (cluster.isPrimary) require("http").createServer().listen(process.env.PORT, "127.0.0.1")
-process.on("SIGUSR1", () => cluster.fork())
-"""
 
 
-@pytest.mark.parametrize(
-    ("program", "text"), [(sys.executable, ON_DEMAND), ("node", NODE_ON_DEMAND)], ids=["fork", "node"]
-)
-async def test_the_end_of_a_worker_that_came_later_is_the_end_of_the_service(
-    tmp_path: Path, program: str, text: str
-) -> None:
-    (tmp_path / "server").write_text(text)
-    address, command = free_address(), [program, str(tmp_path / "server")]
-    variables = {"PORT": address.rpartition(":")[2], "PATH": os.environ["PATH"]}
+async def test_the_end_of_a_worker_that_came_later_is_the_end_of_the_service(tmp_path: Path) -> None:
+    address, command = free_address(), [sys.executable, "-c", ON_DEMAND]
+    variables = {"PORT": address.rpartition(":")[2]}
     service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
     try:
         service.watches_late_workers = True
@@ -207,8 +196,38 @@ async def test_the_end_of_a_worker_that_came_later_is_the_end_of_the_service(
         assert not ending.done(), "a worker that comes is no end"
         worker.kill()
         await until(ending.done)
-        living = [master, *before]
-        assert psutil.STATUS_ZOMBIE not in [each.status() for each in living], "only the worker has ended"
+        assert [child.status() for child in master.children()].count(psutil.STATUS_ZOMBIE) == 1
+    finally:
+        await service.close()
+
+
+NODE_ON_DEMAND = """
+const cluster = require("cluster")
+if (cluster.isPrimary) require("http").createServer().listen(process.env.PORT, "127.0.0.1")
+process.on("SIGUSR1", () => cluster.fork())
+"""
+
+
+async def test_a_late_worker_of_node_is_named_and_may_end(tmp_path: Path) -> None:
+    """It may run a single job."""
+    (tmp_path / "server.js").write_text(NODE_ON_DEMAND)
+    address, command = free_address(), ["node", str(tmp_path / "server.js")]
+    variables = {"PORT": address.rpartition(":")[2], "PATH": os.environ["PATH"]}
+    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
+    try:
+        service.watches_late_workers = True
+        await service.start_fresh()
+        master, ending = psutil.Process(service.pid), asyncio.create_task(service.wait_ended())
+        with capture_logs() as logs:
+            master.send_signal(signal.SIGUSR1)
+            await until(lambda: logs)
+        (worker,) = master.children()
+        assert [(line["event"], line["pid"]) for line in logs] == [(UNWATCHED, worker.pid)]
+        worker.kill()
+        await until(lambda: not master.children())
+        assert not service.is_dying()
+        master.kill()
+        await ending
     finally:
         await service.close()
 
@@ -248,6 +267,7 @@ async def test_a_late_worker_behind_a_proxy_is_watched_or_named(tmp_path: Path, 
             await until(lambda: logs or worker.pid in service._lives._descriptors)
         assert [(line["event"], line["pid"]) for line in logs] == ([] if has_worker else [(UNWATCHED, worker.pid)])
         assert (worker.pid in service._lives._descriptors) == has_worker
+        master.kill()
+        await ending
     finally:
         await service.close()
-    await ending

@@ -104,20 +104,18 @@ def siblings(listeners: Listeners) -> Listeners:
 
 
 def late_children(listeners: Listeners) -> tuple[list[int], list[int]]:
-    """Return the new children of these processes that listen: those that are workers, and those that may be. Blocks.
+    """Return the new children of these processes: those that are workers, and those that may be. Blocks.
 
-    A worker is known by an older sibling, or by Node's cluster module. Any other child may only have inherited the
-    socket, as a process pool does, and is meant to end. One that we may not look at may be any helper.
+    A worker listens, and has an older sibling. Any other child may be meant to end: one of a process pool has only
+    inherited the socket, and Node's cluster module also runs single jobs.
     """
-    workers = {pid for pid, places in siblings(listeners).items() if UNSEEN not in places}
+    workers = [pid for pid, places in siblings(listeners).items() if UNSEEN not in places]
     children: list[psutil.Process] = []
     for pid in listeners:
         with contextlib.suppress(psutil.Error):  # it has ended, which `Lives` tells
-            children += (child for child in psutil.Process(pid).children() if child.pid not in listeners)
-    workers |= {child.pid for child in children if _is_node_worker(child)}
-    others = listening(child.pid for child in children if child.pid not in workers)
-    held = set().union(*listeners.values()) - {UNSEEN}
-    return [*workers], [pid for pid, places in others.items() if places & held]
+            children += (child for child in psutil.Process(pid).children() if child.pid not in (*listeners, *workers))
+    held, places = set().union(*listeners.values()) - {UNSEEN}, listening(child.pid for child in children)
+    return workers, [child.pid for child in children if held & places.get(child.pid, set()) or _is_node_worker(child)]
 
 
 def _is_node_worker(process: psutil.Process) -> bool:

@@ -21,6 +21,7 @@ import os
 import signal
 import subprocess
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Protocol
 
@@ -47,8 +48,8 @@ log = structlog.get_logger(room="replica")
 
 NOT_UP = "service does not come up"
 ONE_WORKER = "if its state is in memory, run just one: each has its own, so reads miss writes"
-UNWATCHED = "a process that holds the service's socket came after its start, and is not watched"
-START_WORKER = "if that is a worker with state in memory, give --ready a path that only the worker answers"
+UNWATCHED = "a process that may be a worker came after the service was up, and is not watched"
+START_WORKER = "if it holds state in memory, give --ready a path that only the worker answers"
 TELL_PORT = "have it read HOST and PORT, or give it {port} in its command"
 STRANGER = "somebody else listens on its port"
 LATE_WORKER_SECONDS = 0.25
@@ -215,20 +216,25 @@ class ChildService:
 
     async def wait_ended(self) -> None:
         """Return once the process has died, or another that held the service's socket."""
-        lives, seen = self._lives, set[int]()
+        lives, seen = self._lives, deque[set[int]](maxlen=2)
         while self.watches_late_workers and self._process is not None and not lives.ended.is_set():
             with contextlib.suppress(OSError):  # descriptors may have run out: the next look tries again
-                seen = await self._watch_late_workers(lives, seen)
+                seen.append(await self._watch_late_workers(lives, seen))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LATE_WORKER_SECONDS):
                     await lives.ended.wait()
         if self._process is not None:
             await lives.ended.wait()
 
-    async def _watch_late_workers(self, lives: Lives, seen: set[int]) -> set[int]:
-        """Look for workers if there are other processes than those `seen`, and return those that there are."""
+    async def _watch_late_workers(self, lives: Lives, seen: Sequence[set[int]]) -> set[int]:
+        """Look for workers unless the processes are those `seen` twice before, and return those that there are.
+
+        At the first look, a new one may not have become its own program yet.
+        """
         now = {*self._processes.started()}
-        late, unwatched = await asyncio.to_thread(late_children, self._listeners) if now != seen else ([], [])
+        if seen.count(now) == 2:
+            return now
+        late, unwatched = await asyncio.to_thread(late_children, self._listeners)
         if lives is self._lives and self._process is not None and not lives.ended.is_set():
             for pid in late:
                 lives.add(pid)
