@@ -46,6 +46,15 @@ def test_chance_is_found_that_no_answer_to_a_write_shows(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(320)
+def test_a_read_that_fails_only_after_the_losses_speaks_against_the_way(tmp_path: Path) -> None:
+    shutil.copy(ROOT / "tests/e2e/apps/notes.py", tmp_path)
+    done = examine(tmp_path, NOTE, f"mkdir {tmp_path / 'only-once'} && {NOTES}", "notes.py")
+    assert done.returncode == 1, done
+    assert "✗ after the losses, the command that reads ended with exit code 1" in done.stdout
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("write", "read", "why"),
     [

@@ -192,7 +192,10 @@ class Doctor:
         """Return what is wrong with what clients read at each replica; nothing if all is well."""
         if trouble := _trouble(run):
             return trouble
-        told = [self._commands.found(taken, _port(row["client_url"])) for row in run.rows()]
+        try:
+            told = [self._commands.found(taken, _port(row["client_url"])) for row in run.rows()]
+        except Misuse as error:  # it worked before, so the command is not to blame
+            return f"after the losses, {error.what}"
         lost = sum(any(word not in text for text in told) for word in taken)
         if lost:
             return (

@@ -35,7 +35,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=0):
     parts: dict[str, bytes] = {}
     """Short hashes of the answer's parts, to name the one that differs."""
     kind: bytes = b""
-    """Tells which fields its digests leave out."""
+    """Tells which fields its digests leave out; empty in notes of earlier builds."""
 
 
 class SetAside(msgspec.Struct, frozen=True, array_like=True, tag=1):

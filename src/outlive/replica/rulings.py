@@ -454,7 +454,7 @@ OPERATOR_HINT = "too few replicas know whether it was answered; see `outlive dea
 def _may_be_answered(electorate: Electorate, reports: Collection[Report]) -> bool:
     """Say whether a majority may have given one answer: who made no report may have given any."""
     told = [report.answer for report in reports if report.replica in electorate.voters]
-    if len({report.kind for report in reports}) > 1:
+    if len({report.kind for report in reports if report.kind}) > 1:
         told = [*map(without_fields, told)]  # as `Agreement` counts them then
     most = max(Counter(answer for answer in told if answer).values(), default=0)
     return most + len(electorate.voters) - len(told) >= electorate.majority
