@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 from tests.replica.parts import ALONE, WORLD, Echo, MemoryOrdering, batch_of, command, until
 from tests.replica.three import ONE, THREE, TWO, Three, digest_of
 
@@ -15,13 +16,15 @@ from outlive import limits
 from outlive.durable import replace_file
 from outlive.ops.view import doubts
 from outlive.replica import kept_ledger, majority
+from outlive.replica.agreement import FAILS_AGAIN
 from outlive.replica.answers import NOISE, UNKNOWN
 from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.letters import letter
 from outlive.replica.majority import Majority, MajorityOptions, Trouble
 from outlive.replica.notes import Resume, SetAside
 from outlive.replica.sessions import SessionTable
-from outlive.types import Outcome
+from outlive.replica.stand_in import Nobody
+from outlive.types import Outcome, ReplicaId
 
 LOADING = Outcome(503, b"", b"loading")
 
@@ -352,16 +355,65 @@ async def test_an_answer_that_is_only_assumed_lifts_no_doubt(tmp_path: Path, sta
     assert killed.wrong_at == 1
 
 
-@pytest.mark.parametrize(("status", "wrong_at"), [(500, 1), (502, 1), (429, 1), (201, 0)])
-async def test_a_copy_that_lost_its_answer_is_rebuilt_if_it_goes_with_a_failure(
-    tmp_path: Path, status: int, wrong_at: int
-) -> None:
-    """Its service has stored the index. Whether it has stored the effect, nobody knows."""
+def lose_answer(three: Three, me: ReplicaId) -> Majority:
+    """Have a service that keeps its own state tell index 1, of which its sidecar knows nothing."""
+    view = three.views[me]
+    view.agreement.keeps_each_answer = True
+    view.is_sound_until(1)
+    view.record(1, command(1), OUTCOME_FORGOTTEN, UNKNOWN, more=False)
+    return view
+
+
+def rebuild(three: Three, me: ReplicaId) -> None:
+    three.views[me].is_sound_until(0)
+    three.views[me].restart(0, 0, three.orderings[me].membership, SessionTable())
+    three.troubles[me].clear()
+
+
+async def test_a_copy_that_lost_its_answer_goes_with_a_success(tmp_path: Path) -> None:
     three = Three(tmp_path, 1)
-    killed = three.views[THREE]
-    killed.agreement.keeps_each_answer = True
-    killed.is_sound_until(1)
-    killed.record(1, command(1), OUTCOME_FORGOTTEN, UNKNOWN, more=False)
+    killed = lose_answer(three, THREE)
+    three.answer(ONE, 1, status=201)
+    await until(lambda: killed.agreement.confirmed == 1)
+    assert (killed.wrong_at, three.troubles[THREE]) == (0, [])
+
+
+@pytest.mark.parametrize("status", [500, 502, 429])
+@pytest.mark.parametrize("fails_too", [True, False])
+async def test_a_copy_that_lost_its_answer_is_asked_again_before_a_failure_counts(
+    tmp_path: Path, status: int, fails_too: bool
+) -> None:
+    """A client may have been told of a success, by this copy and the one that is away."""
+    three = Three(tmp_path, 1)
+    killed = lose_answer(three, THREE)
     three.answer(ONE, 1, status=status)
-    await until(lambda: killed.agreement.agreed == 1)
-    assert (killed.wrong_at, bool(three.troubles[THREE])) == (wrong_at, bool(wrong_at))
+    await until(lambda: three.troubles[THREE])
+    assert (killed.wrong_at, killed.agreement.agreed) == (1, 0)
+    rebuild(three, THREE)
+    three.answer(THREE, 1, status=status if fails_too else 201)
+    if not fails_too:
+        lose_answer(three, TWO)
+    await until(lambda: killed.agreement.confirmed == 1)
+    await until(lambda: three.views[ONE].agreement.agreed == 1)
+    assert (bool(three.troubles[ONE]), three.troubles[THREE]) == (not fails_too, [])
+
+
+@pytest.mark.parametrize("fails_first", [True, False])
+async def test_a_copy_that_fails_where_most_have_forgotten_is_rebuilt_once(tmp_path: Path, fails_first: bool) -> None:
+    three = Three(tmp_path, 1)
+    late = three.views[THREE]
+    late.agreement.keeps_each_answer = True
+    if fails_first:
+        late.agreement._channel = Nobody()  # the others agree before they hear of it
+        three.answer(THREE, 1, status=500)
+    for me in (ONE, TWO):
+        lose_answer(three, me)
+    await until(lambda: late.agreement.agreed == 1)
+    if not fails_first:
+        three.answer(THREE, 1, status=500)
+    assert ([trouble.at for trouble in three.troubles[THREE]], late.agreement.confirmed) == ([1], 0)
+    rebuild(three, THREE)
+    with capture_logs() as logs:
+        three.answer(THREE, 1, status=500)
+    assert (three.troubles[THREE], late.agreement.confirmed) == ([], 1)
+    assert [line["event"] for line in logs] == [FAILS_AGAIN]

@@ -31,7 +31,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from statistics import median_low
 from typing import NamedTuple, Protocol
 
@@ -55,6 +55,7 @@ from outlive.replica.answers import (
     of_other_requests,
     status_of,
     surely_failed,
+    told_by_majority,
     without_fields,
 )
 from outlive.replica.kept_ledger import KeptLedger
@@ -66,6 +67,7 @@ from outlive.types import Index, ReplicaId
 log = structlog.get_logger(room="replica")
 
 LEFT_OUT = "a command that failed at most copies is left out here: what it changed before it failed is missing"
+FAILS_AGAIN = "a request fails here, and the other copies have forgotten whether it succeeded there"
 
 
 class ReadLog(Protocol):
@@ -119,7 +121,7 @@ class Agreement:
         self.on_wrong_past: Callable[[Index], None] = lambda index: None
         """Is told of an answer that this copy gave and the majority did not, where no rebuild follows at once."""
         self.on_failed_elsewhere: Callable[[Index], None] = lambda index: None
-        """Is told of a command that counts as failed by the word of peers, while this copy's answer is not known."""
+        """Is told of a command that has failed at peers, while this copy's answer is not known."""
         self.next_set_aside: Callable[[Index], Index] = lambda first: FOR_EVER
         """Returns the first command from there on that the log says not to execute."""
         self.keeps_each_answer = False
@@ -147,6 +149,8 @@ class Agreement:
         the failure was its own, and the majority gives another answer."""
         self._refused_once: set[Index] = set()
         """Those that this copy has refused (4xx) instead. Once, that may be its own fault, so they are tried again."""
+        self._retried_until: Index = 0
+        """This copy was rebuilt once for what it may have failed alone up to here."""
         self._scanning: tuple[WrongAnswer, Index] | None = None
         """While a wrong copy executes on to find more to leave out: its first wrong answer, and where it stops."""
         self.drill_skips: frozenset[Index] = frozenset()
@@ -213,8 +217,28 @@ class Agreement:
             if self.keeps_each_answer:
                 self._ledger.keep(self.agreed)
             self._flush_soon(more=more)
-        elif not matching_count(digest, self._ledger.get(index)):
+        elif index > self.agreed and self._ledger.get(index) == UNKNOWN != digest:
+            self._ledger.put(index, digest)  # it was rebuilt, to learn what it had forgotten
+            self._flush_soon(more=more)
+        elif not matching_count(digest, self._ledger.get(index)) or self._may_fail_alone(index, digest):
             self._found_wrong(WrongAnswer(index, digest, self._ledger.get(index)))
+
+    def _may_fail_alone(self, index: Index, digest: bytes) -> bool:
+        """Say whether this copy has to try again, for it failed at a command whose answer most copies have forgotten.
+
+        They stored its index, and would remember a failure that they had heard of. One rebuild is for all of these.
+        """
+        forgotten = self._ledger.first <= index and self._ledger.get(index) == UNKNOWN
+        if not (self.keeps_each_answer and forgotten and may_have_failed(digest)) or self._is_excused(index):
+            return False
+        if index <= self._retried_until:
+            log.warning(FAILS_AGAIN, index=index, hint="see whether the copies are equal")
+            return False
+        self._retried_until = self.agreed
+        return True
+
+    def _is_excused(self, index: Index) -> bool:
+        return any(first <= index <= last for first, last, _ in self._excused)
 
     def disregard(self, index: Index) -> None:
         """Have this copy count as differing from `index` on, which is `executed` or the next: it is to be rebuilt."""
@@ -454,20 +478,24 @@ class Agreement:
         if any(voter in self._peers and not self._peers[voter].same_kind for voter in electorate.voters):
             told = {voter: without_fields(digests) for voter, digests in told.items()}
         answers = [digests for digests in told.values() if digests]
-        digests = _majority(answers, electorate.majority) if len(answers) >= electorate.majority else b""
+        digests = told_by_majority(answers, electorate.majority) if len(answers) >= electorate.majority else b""
         if not digests and len(answers) > 1 and self._is_split(first, told, electorate.majority):
             self.on_split(first)
         return digests
 
     def _join(self, index: Index) -> None:
-        """Take a peer's answer for the one that this copy forgot. If it went with any, two could have a majority."""
+        """Take a peer's answer for the one that this copy forgot. If it went with any, two could have a majority.
+
+        A service that has stored the command goes with no failure, which may be that peer's own. It is asked again.
+        """
         told = (peer.digests(index, index) for peer in self._peers.values())
-        answer = next((digest for digest in told if digest not in (b"", UNKNOWN)), b"")
-        if answer:
-            if may_have_failed(answer):
-                self.on_failed_elsewhere(index)
-            self._ledger.put(index, answer)
+        answers = [digest for digest in told if digest not in (b"", UNKNOWN)]
+        fitting = [digest for digest in answers if not (self.keeps_each_answer and may_have_failed(digest))]
+        if fitting:
+            self._ledger.put(index, fitting[0])
             self._flush_soon(more=False)
+        elif answers:
+            self.on_failed_elsewhere(index)
 
     def _told_by(self, voter: ReplicaId, first: Index, last: Index) -> bytes:
         if voter == self._me:
@@ -501,6 +529,9 @@ class Agreement:
             self.on_failed_elsewhere(first + unheard)
         self._ledger.put(first, digests)
         same = first_wrongly_executed(own, digests, matching_count(own, digests))
+        if self.keeps_each_answer and UNKNOWN in digests:
+            given = Ledger(first, own)
+            same = next((at for at in range(same) if self._may_fail_alone(first + at, given.get(first + at))), same)
         if same < len(own) // DIGEST_BYTES:
             self._ledger.cut(self.agreed)  # what this copy answered later rests on a wrong answer
             wrong = first + same
@@ -537,7 +568,7 @@ class Agreement:
     def _decide_to_leave_out(self, difference: WrongAnswer) -> bool:
         """Have replays leave out a command that was executed here, if it had failed at most copies; say if they do."""
         index, ours, agreed = difference
-        dealt_with = surely_failed(agreed) and any(first <= index <= last for first, last, _ in self._excused)
+        dealt_with = surely_failed(agreed) and self._is_excused(index)
         if is_made_good(agreed, ours) and surely_failed(ours) and index not in self._refused_once:
             self._refused_once.add(index)
         elif is_made_good(agreed, ours) or (dealt_with and not matching_count(agreed, ours)):
@@ -554,17 +585,3 @@ class Agreement:
         self._ledger.forget(index)
         for peer in self._peers.values():
             peer.told.forget(index)
-
-
-def _majority(told: Collection[bytes], majority: int) -> bytes:
-    """Return the digests that so many agree on, from the first up to where one of them ends or differs.
-
-    Nobody knows an answer that nobody tells but as forgotten: that is taken as it is.
-    """
-    counts = Counter(digests[:DIGEST_BYTES] for digests in told)
-    forgotten = counts.pop(UNKNOWN, 0)
-    digest, count = max(counts.items(), key=lambda item: item[1], default=(UNKNOWN, forgotten))
-    if count < majority:
-        return b""
-    longest = sorted((digests for digests in told if digests.startswith(digest)), key=len, reverse=True)[:majority]
-    return longest[-1] if all(digests.startswith(longest[-1]) for digests in longest) else digest

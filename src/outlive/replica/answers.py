@@ -15,7 +15,8 @@ but a status agrees with all that have the same.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Collection, Iterable
 from hashlib import blake2b
 
 from outlive import limits
@@ -244,6 +245,20 @@ def _agree(one: bytes, other: bytes) -> bool:
     if _ONLY_STATUS in (one[_STATUS_BYTES:], other[_STATUS_BYTES:]):
         return one[:_STATUS_BYTES] == other[:_STATUS_BYTES]
     return _NO_FIELDS in (one[2:8], other[2:8]) and one[:2] + one[8:] == other[:2] + other[8:]
+
+
+def told_by_majority(told: Collection[bytes], majority: int) -> bytes:
+    """Return the digests that so many agree on, from the first up to where one of them ends or differs.
+
+    Nobody knows an answer that nobody tells but as forgotten: that is taken as it is.
+    """
+    counts = Counter(digests[:DIGEST_BYTES] for digests in told)
+    forgotten = counts.pop(UNKNOWN, 0)
+    digest, count = max(counts.items(), key=lambda item: item[1], default=(UNKNOWN, forgotten))
+    if count < majority:
+        return b""
+    longest = sorted((digests for digests in told if digests.startswith(digest)), key=len, reverse=True)[:majority]
+    return longest[-1] if all(digests.startswith(longest[-1]) for digests in longest) else digest
 
 
 class Ledger:
