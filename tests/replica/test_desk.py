@@ -28,6 +28,7 @@ from outlive import limits
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applier
 from outlive.replica.desk import KEY_IN_FLIGHT, NOT_READY, OVERLOADED, AnswerDesk
+from outlive.replica.letters import letter
 from outlive.replica.reads import Reads
 from outlive.replica.sessions import KEY_REUSED, SessionTable
 from outlive.replica.tunnels import Tunnels, Upgrade
@@ -241,6 +242,17 @@ async def test_a_key_used_for_another_request_is_refused(copy: Copy, service: Ti
     reply = await answer(copy.submit(key=b"k", fingerprint=OTHER))
     assert reply.outcome == KEY_REUSED
     assert len(service.got) == 1
+
+
+async def test_an_executed_key_is_not_told_to_come_again_while_writes_are_refused(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SESSION_WINDOW", 2)
+    for key in (b"forgotten", b"second", b"third"):
+        await answer(copy.submit(key=key))
+    copy.applier.sessions.keep(letter(4, command(4), "differs", "body"))
+    replies = [await answer(copy.submit(key=key)) for key in (b"forgotten", b"new")]
+    assert [*map(code, replies)] == ["dedup_window_expired", "not_deterministic"]
 
 
 async def test_a_key_used_for_another_request_elsewhere_at_the_same_time_is_refused_in_turn(copy: Copy) -> None:

@@ -24,7 +24,7 @@ from outlive.replica.admission import Admission
 from outlive.replica.apply import Applied, Applier
 from outlive.replica.letters import refusal_for
 from outlive.replica.reads import Read, Reads
-from outlive.replica.sessions import KEY_REUSED
+from outlive.replica.sessions import KEY_REUSED, WINDOW_EXPIRED
 from outlive.replica.tunnels import Tunnels, Upgrade
 from outlive.types import Ballot, Call, Command, Index, Outcome, ReadMode, Reply, Slot
 from outlive.wire import encode_batch, encode_command
@@ -240,7 +240,8 @@ class AnswerDesk:
             refusal = Reply(DISK_FULL, 0, request_id)
         halt = self._applier.sessions.halt
         if refusal is None and halt is not None:
-            refusal = Reply(refusal_for(halt), 0, request_id)
+            executed = self._applier.sessions.has_forgotten_answer(request_id)  # it must not come under a new key
+            refusal = Reply(WINDOW_EXPIRED if executed else refusal_for(halt), 0, request_id)
         ahead = max(self._ordering.last_index - self._applier.applied, len(self._waiters))
         if refusal is None and self._admission.too_late(ahead, deadline - self._loop.time()):
             refusal = Reply(TOO_SLOW, 0, request_id)

@@ -152,6 +152,10 @@ class SessionTable:
             return Verdict(WINDOW_EXPIRED)
         return EXECUTE
 
+    def has_forgotten_answer(self, request_id: bytes) -> bool:
+        """Say whether the request with this key was executed, and its outcome is no longer stored."""
+        return request_id in self._keys
+
     def store(self, index: Index, command: Command, outcome: Outcome, shared_bytes: int = 0) -> None:
         """Remember an execution, and forget what its position or its size pushes out.
 
