@@ -398,6 +398,18 @@ async def test_a_copy_that_lost_its_answer_is_asked_again_before_a_failure_count
     assert (bool(three.troubles[ONE]), three.troubles[THREE]) == (not fails_too, [])
 
 
+async def test_a_refusal_where_most_have_forgotten_costs_no_rebuild(tmp_path: Path) -> None:
+    """Every newcomer would meet it again."""
+    three = Three(tmp_path, 1)
+    late = three.views[THREE]
+    late.agreement.keeps_each_answer = True
+    for me in (ONE, TWO):
+        lose_answer(three, me)
+    await until(lambda: late.agreement.agreed == 1)
+    three.answer(THREE, 1, status=404)
+    assert (three.troubles[THREE], late.agreement.confirmed) == ([], 1)
+
+
 @pytest.mark.parametrize("fails_first", [True, False])
 async def test_a_copy_that_fails_where_most_have_forgotten_is_rebuilt_once(tmp_path: Path, fails_first: bool) -> None:
     three = Three(tmp_path, 1)

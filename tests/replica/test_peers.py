@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from outlive.errors import Misbehaviour
-from outlive.replica.answers import DIGEST_BYTES, Ledger
+from outlive.replica.answers import DIGEST_BYTES, SAID_503, UNKNOWN, Ledger
 from outlive.replica.peers import CODEC, Answers, Peer, decoded
 
 KIND = b"k" * 16
@@ -29,4 +29,12 @@ def test_messages_that_make_no_sense_are_refused(payload: bytes) -> None:
 def test_who_answered_otherwise_than_agreed_is_not_counted_behind_that(agreed: bytes, left: bytes) -> None:
     peer = Peer(Answers(1, ONE + TWO + THREE, 0, 1, 0, KIND), 0.0, same_kind=True)
     peer.hold_to(Ledger(1, agreed), 2)
+    assert peer.digests(3, 3) == left
+
+
+@pytest.mark.parametrize(("retries", "left"), [(False, THREE), (True, b"")])
+def test_nor_is_who_will_try_a_failure_again_that_most_have_forgotten(retries: bool, left: bytes) -> None:
+    """Or it would be counted with two answers."""
+    peer = Peer(Answers(1, ONE + SAID_503 + THREE, 0, 1, 0, KIND), 0.0, same_kind=True)
+    peer.hold_to(Ledger(1, ONE + UNKNOWN), 2, retries=retries)
     assert peer.digests(3, 3) == left

@@ -149,8 +149,8 @@ class Agreement:
         the failure was its own, and the majority gives another answer."""
         self._refused_once: set[Index] = set()
         """Those that this copy has refused (4xx) instead. Once, that may be its own fault, so they are tried again."""
-        self._retried_until: Index = 0
-        """This copy was rebuilt once for what it may have failed alone up to here."""
+        self._retried: set[Index] = set()
+        """Commands for which this copy was rebuilt once, since it may have failed them alone."""
         self._scanning: tuple[WrongAnswer, Index] | None = None
         """While a wrong copy executes on to find more to leave out: its first wrong answer, and where it stops."""
         self.drill_skips: frozenset[Index] = frozenset()
@@ -212,29 +212,27 @@ class Agreement:
         if digest == NOT_EXECUTED and self.has_answer(index):
             self.agreed = min(self.agreed, index - 1)  # an operator had it set aside: what followed is answered anew
             self._ledger.cut(index - 1)
-        if index > self._ledger.last:
+        is_relearned = index > self.agreed and self._ledger.get(index) == UNKNOWN != digest
+        if index > self._ledger.last or is_relearned:
             self._ledger.put(index, digest)
             if self.keeps_each_answer:
                 self._ledger.keep(self.agreed)
             self._flush_soon(more=more)
-        elif index > self.agreed and self._ledger.get(index) == UNKNOWN != digest:
-            self._ledger.put(index, digest)  # it was rebuilt, to learn what it had forgotten
-            self._flush_soon(more=more)
-        elif not matching_count(digest, self._ledger.get(index)) or self._may_fail_alone(index, digest):
+        elif not matching_count(digest, self._ledger.get(index)) or self._has_to_retry(index, digest):
             self._found_wrong(WrongAnswer(index, digest, self._ledger.get(index)))
 
-    def _may_fail_alone(self, index: Index, digest: bytes) -> bool:
-        """Say whether this copy has to try again, for it failed at a command whose answer most copies have forgotten.
+    def _has_to_retry(self, index: Index, digest: bytes) -> bool:
+        """Say whether this is the first 5xx here at a command whose answer most copies have forgotten.
 
-        They stored its index, and would remember a failure that they had heard of. One rebuild is for all of these.
+        They have stored its index, and would remember a failure that they had heard of. So it may be this copy's alone.
         """
         forgotten = self._ledger.first <= index and self._ledger.get(index) == UNKNOWN
-        if not (self.keeps_each_answer and forgotten and may_have_failed(digest)) or self._is_excused(index):
+        if not (self.keeps_each_answer and forgotten and any_server_error(digest)) or self._is_excused(index):
             return False
-        if index <= self._retried_until:
+        if index in self._retried:
             log.warning(FAILS_AGAIN, index=index, hint="see whether the copies are equal")
             return False
-        self._retried_until = self.agreed
+        self._retried.add(index)
         return True
 
     def _is_excused(self, index: Index) -> bool:
@@ -345,7 +343,7 @@ class Agreement:
         peer.has_other_log = self._has_other_log(message, known)
         if peer.has_other_log:
             self._ignore(peer)
-        peer.hold_to(self._ledger, self.agreed)
+        peer.hold_to(self._ledger, self.agreed, retries=self.keeps_each_answer)
         before = self.agreed
         self._step()
         if self.agreed < peer.agreed and (self.agreed > before or self._may_ask()):
@@ -531,7 +529,7 @@ class Agreement:
         same = first_wrongly_executed(own, digests, matching_count(own, digests))
         if self.keeps_each_answer and UNKNOWN in digests:
             given = Ledger(first, own)
-            same = next((at for at in range(same) if self._may_fail_alone(first + at, given.get(first + at))), same)
+            same = next((at for at in range(same) if self._has_to_retry(first + at, given.get(first + at))), same)
         if same < len(own) // DIGEST_BYTES:
             self._ledger.cut(self.agreed)  # what this copy answered later rests on a wrong answer
             wrong = first + same
@@ -540,7 +538,7 @@ class Agreement:
             else:
                 self.on_wrong_past(wrong)
         for peer in self._peers.values():
-            peer.hold_to(self._ledger, self.agreed)
+            peer.hold_to(self._ledger, self.agreed, retries=self.keeps_each_answer)
         needless = min(self.agreed - limits.ANSWERS_KEPT, self._ahead.trimmed)
         if needless - self._ledger.first > limits.ANSWERS_KEPT:
             self._ledger.forget(needless)

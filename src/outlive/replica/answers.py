@@ -230,11 +230,11 @@ def first_wrongly_executed(own: bytes, agreed: bytes, count: int) -> int:
     return next(kept, count * DIGEST_BYTES) // DIGEST_BYTES
 
 
-def first_unheard_error(own: bytes, agreed: bytes) -> int | None:
-    """Return the first place where the agreed answer is a 5xx, and a copy has none of its own, or has forgotten it."""
-    for start in range(0, len(agreed), DIGEST_BYTES):
+def first_unheard_error(known: bytes, told: bytes) -> int | None:
+    """Return the first place where a 5xx is `told`, and the `known` answer is missing or forgotten."""
+    for start in range(0, len(told), DIGEST_BYTES):
         place = slice(start, start + DIGEST_BYTES)
-        if own[place] in (b"", UNKNOWN) and any_server_error(agreed[place]):
+        if known[place] in (b"", UNKNOWN) and any_server_error(told[place]):
             return start // DIGEST_BYTES
     return None
 

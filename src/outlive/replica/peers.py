@@ -7,7 +7,7 @@ from typing import Protocol
 import msgspec
 
 from outlive.errors import Misbehaviour
-from outlive.replica.answers import DIGEST_BYTES, Ledger, matching_count, without_fields
+from outlive.replica.answers import DIGEST_BYTES, UNKNOWN, Ledger, first_unheard_error, matching_count, without_fields
 from outlive.types import Index, ReplicaId
 from outlive.wire import MessageCodec
 
@@ -75,10 +75,14 @@ class Peer:
         """Return what it told from `first` on; nothing if that begins later."""
         return self.told.run(first, last) if self.told.first <= first else b""
 
-    def hold_to(self, agreed: Ledger, last: Index) -> None:
-        """Let go of what is agreed, up to `last`; and of all that it told, if it answered otherwise there."""
+    def hold_to(self, agreed: Ledger, last: Index, *, retries: bool = False) -> None:
+        """Let go of what is agreed, up to `last`; and of all that it told, if it answered otherwise there.
+
+        A peer that `retries` a 5xx where the agreed answer is forgotten will give the later answers anew, too.
+        """
         first = max(self.told.first, agreed.first)
-        told = self.told.run(first, last)
-        if matching_count(told, agreed.run(first, last)) < len(told) // DIGEST_BYTES:
+        told, ours = self.told.run(first, last), agreed.run(first, last)
+        in_doubt = retries and UNKNOWN in ours and first_unheard_error(ours, told) is not None
+        if in_doubt or matching_count(told, ours) < len(told) // DIGEST_BYTES:
             self.told = Ledger(last + 1)
         self.told.forget(last)
