@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import json
+import re
+import sqlite3
+import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -18,6 +22,7 @@ from outlive import limits
 pytestmark = pytest.mark.slow
 
 NOTES = (sys.executable, str(Path(__file__).parent / "apps" / "notes.py"))
+STORED = (sys.executable, str(Path(__file__).parent / "apps" / "stored.py"))
 SNAPSHOTS = ("--snapshot", "http", "--snapshot-entries", "60")
 TEXT = b"x" * 500
 STRICT = ("--limit", "10000")
@@ -27,8 +32,9 @@ STRICT = ("--limit", "10000")
 class Noted:
     """A cluster of notes, and how many there are."""
 
-    def __init__(self, clusters: Clusters, *options: str) -> None:
-        self.cluster = clusters.start((*NOTES, *options), *SNAPSHOTS)
+    def __init__(self, clusters: Clusters, *options: str, contract: bool = False) -> None:
+        command, state = (STORED, "contract") if contract else (NOTES, "volatile")
+        self.cluster = clusters.start((*command, *options), "--state", state, *SNAPSHOTS)
         self.count = 0
 
     def write(self, count: int) -> None:
@@ -144,6 +150,23 @@ def test_chance_that_no_answer_shows_is_found_in_the_state_and_no_write_follows(
     assert one["snapshots"]["drill"]["why"].endswith("/id; the likely cause: random ids")
     assert one["log_kept"]
     assert {one["log_begins"] for one in found} == {0}
+
+
+def test_a_contract_copy_that_has_lost_a_write_is_found_and_gets_it_back(clusters: Clusters) -> None:
+    """Its disk has lost a note, and it still tells its index."""
+    noted = Noted(clusters, contract=True)
+    noted.write(2)
+    noted.cluster.settled()
+    for number in (1, 2):  # so any two copies differ, whichever the next drill compares
+        with contextlib.closing(sqlite3.connect(noted.cluster.data_dir / f"r{number}/app/notes.db")) as files, files:
+            files.execute("UPDATE notes SET text = '' WHERE rowid = ?", (number,))
+    refusal = json.loads(noted.until_refused().body)
+    assert "/text of its state" in refusal["title"]
+    (index,) = re.findall(r"deadletter drop (\d+)", refusal["detail"])
+    drop = (sys.executable, "-m", "outlive", "deadletter", "drop", index, "--data-dir", noted.cluster.data_dir)
+    subprocess.run(drop, check=True, timeout=30)
+    noted.until(lambda found: all(one["log_begins"] for one in found), "all have trimmed")
+    assert noted.are_all_there()
 
 
 def test_what_only_a_read_shows_keeps_the_log_and_outlives_a_restart(clusters: Clusters) -> None:

@@ -104,7 +104,7 @@ def test_a_number_that_only_equals_the_port_is_left_alone(tmp_path: Path, line: 
     [
         ({}, ""),
         ({"state": "directory"}, ""),
-        ({"state": "contract"}, "a service in state contract keeps its own state"),
+        ({"state": "contract"}, ""),
         ({"app": AppConfig("127.0.0.1:3001")}, "somebody else starts the service"),
         (
             {"app": AppConfig("127.0.0.1:3001", command=["app"])},

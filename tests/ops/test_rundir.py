@@ -222,6 +222,8 @@ def test_the_driver_is_missed_by_which_the_state_here_was_taken(tmp_path: Path, 
     directory.refuse_other_driver(cluster, "none")  # all of the log is there
     with pytest.raises(Misuse, match=f"taken by driver {taken} - .* - add {way},"):
         directory.refuse_other_driver(cluster, "command")
+    with pytest.raises(Misuse, match=f"taken by driver {taken} - .* - add {way},"):
+        directory.refuse_other_driver(cluster, "none", drops_log=True)
     Stopped(data, Identity(cluster.cluster, ReplicaId(2), 1, cluster.consensus)).drop_log()
     with pytest.raises(Misuse, match=f"taken by driver {taken} - .* - add {way},"):
         directory.refuse_other_driver(cluster, "none")

@@ -237,3 +237,16 @@ def test_a_project_that_is_replicated_whole_is_found_where_it_was(
     assert config.app.command == ["app", f"{place}/app.py"]
     assert config.app.env.get("DATABASE_URL", os.environ["DATABASE_URL"]) == f"sqlite:///{place}/todo.db"
     assert (config.app.place, config.app.template) == (None, None), "nobody makes the user's directory anew"
+
+
+@pytest.mark.parametrize(
+    ("mode", "snapshots", "may"),
+    [
+        ("volatile", {"drill": {"result": "none"}}, False),
+        ("volatile", {"drill": {"result": "off"}}, True),
+        ("contract", {"drill": {"result": "passed"}}, True),
+        ("contract", None, False),
+    ],
+)
+def test_a_state_that_nobody_has_read_back_may_be_migrated(mode: str, snapshots: object, may: bool) -> None:
+    assert supervisor._may_have_migrated({"state": "ready", "state_mode": mode, "snapshots": snapshots}) is may

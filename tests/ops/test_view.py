@@ -114,6 +114,10 @@ def test_why_a_copy_is_rebuilt_is_said() -> None:
     assert view.progress([READY, READY | {"why_rebuilt": "command 1"}]) == ["r1 is rebuilt: command 1"]
 
 
+def test_why_a_service_does_not_come_up_is_said() -> None:
+    assert view.troubles([READY, READY | {"why_not_up": "it ended"}]) == ["r1's service does not come up: it ended"]
+
+
 def test_a_message_does_nothing_to_the_terminal() -> None:
     text = view.message("HTTP/1.1 200\r\n", "A: \x1b[2J\r\n", "é\x07\t\n".encode() + b"\xff\x9b")
     assert text == "HTTP/1.1 200\nA: \\x1b[2J\n\né\\x07\t\n\\xff\\x9b"

@@ -211,6 +211,16 @@ async def test_states_of_two_versions_may_differ_without_stopping_writes(cluster
     assert not any(member.parted for member in cluster.members)
 
 
+async def test_a_difference_that_is_unclear_neither_stops_writes_nor_cuts_the_log(cluster: Cluster) -> None:
+    for member in cluster.members:
+        member.report = DrillReport("unclear", "it was restarted")
+    with capture_logs() as logs:
+        await cluster.goes_on(DISTANCE)
+        await until(lambda: put_off(logs))
+    assert "it was restarted" in put_off(logs)[0]
+    assert not any(member.parted or member.copy.store.proven for member in cluster.members)
+
+
 async def test_what_was_put_off_waits_for_a_newer_snapshot(cluster: Cluster) -> None:
     """Where memory runs out, the next one would be killed too, and the one after that."""
     for member in cluster.members:

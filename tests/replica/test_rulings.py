@@ -51,6 +51,17 @@ async def test_a_command_that_ends_every_service_is_tried_once_more_and_set_asid
     assert causes(three, 2) == [None] * 3
 
 
+async def test_what_was_set_aside_is_no_news_at_the_next_start(three: Three) -> None:
+    with capture_logs() as logs:
+        three.views[ONE].rulings.tell(SetAside(1))
+        await until(lambda: all(view.agreement.agreed == 1 for view in three.views.values()))
+        told = [line for line in logs if line["event"] == "command is set aside"]
+        three.start(ONE, first_life=False)
+        await until(lambda: causes(three) == ["operator"] * 3)
+    assert len(told) == 3
+    assert [line for line in logs if line["event"] == "command is set aside"] == told
+
+
 async def test_a_command_that_was_there_when_somebody_killed_the_services_is_executed(three: Three) -> None:
     for view in three.views.values():
         view.rulings.failed(1, "ended")

@@ -251,6 +251,7 @@ async def test_a_child_that_does_not_come_up_is_named_and_started_again(
     assert str(logs[0]["port"]) == children.address.rpartition(":")[2]
     assert re.fullmatch(why, logs[0]["why"])
     assert hint in logs[0]["hint"]
+    assert child.why_not_up == "{why} - {hint}".format(**logs[-1])
 
 
 async def test_a_child_that_listens_and_gives_up_is_not_taken_for_a_stranger(children: Children) -> None:

@@ -17,14 +17,15 @@ from tests.storage.made import CLUSTER, made
 from outlive import limits
 from outlive.ordering import Delivered
 from outlive.protocols.fields import HttpLimits
-from outlive.replica.apply import FAILED_BEFORE
+from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN
 from outlive.replica.difference import CHANCE, Difference
 from outlive.replica.drivers import HttpDriver, StateDriver
 from outlive.replica.notes import SetAside, note_command
 from outlive.replica.samples import NO_ANSWER, Samples
 from outlive.replica.service import Prepare
 from outlive.replica.sessions import SessionTable
-from outlive.replica.stand_in import INCOMPLETE, DrillReport, StandIn, carry_out
+from outlive.replica.stand_in import INCOMPLETE, NO_LAST_WRITE, RESTARTED, DrillReport, StandIn, carry_out
+from outlive.replica.starter import StateMode
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Outcome
 
@@ -73,6 +74,7 @@ class Drilled:
         self.store = SnapshotStore(directory / "given", CLUSTER)
         self.work = directory / "work"
         self.more: Callable[[list[Any]], dict[str, Any]] = lambda notes: {}
+        self.mode: StateMode = "volatile"
         self.sessions: list[bytes] = []
         """The table of the later snapshot, in slices."""
 
@@ -89,7 +91,7 @@ class Drilled:
     def stand_in(self, work: Path, ignored: tuple[str, ...] = ()) -> StandIn:
         address = self.service.address
         samples = Samples(address, ignored)
-        return StandIn(work, self.process, self.driver, address, HttpLimits(), "volatile", samples, 1, ignored)
+        return StandIn(work, self.process, self.driver, address, HttpLimits(), self.mode, samples, 1, ignored)
 
     async def report(self, end: list[Any], *ignored: str) -> DrillReport:
         work = self.work / str(len(self.process.lives))
@@ -415,3 +417,53 @@ async def test_a_damaged_snapshot_fails(drilled: Drilled) -> None:
     start, end = drilled.snapshot(START, [1, 2, 3]), drilled.snapshot(END, ALL)
     start.path.write_bytes(b"x" + start.path.read_bytes()[1:])
     assert await carry_out(stand_in, start, end, drilled.log()) == DrillReport("failed", "the snapshot can't be read")
+
+
+def keep_contract(drilled: Drilled, index: int, outcomes: dict[int, Outcome]) -> None:
+    """Have the service tell `index` at its start, and the living copy remember these `outcomes`."""
+    drilled.mode = "contract"
+    drilled.service.given = lambda: {"index": index, "notes": drilled.service.notes}
+    drilled.more = lambda notes: {"index": index}
+    sessions = SessionTable()
+    for at, outcome in outcomes.items():
+        sessions.store(at, command(at), outcome)
+    drilled.sessions = list(sessions.dump())
+
+
+DONE = Outcome(200, b"", b"")
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "result", "why"),
+    [
+        ({END: DONE}, "parted", ""),
+        ({START: OUTCOME_FORGOTTEN, END: DONE}, "parted", ""),
+        ({10: OUTCOME_FORGOTTEN, END: DONE}, "unclear", RESTARTED),
+        ({END: Outcome(404, b"", b"")}, "unclear", NO_LAST_WRITE),
+        ({}, "unclear", NO_LAST_WRITE),
+    ],
+)
+async def test_a_contract_copy_has_parted_only_if_nothing_else_explains_its_state(
+    drilled: Drilled, outcomes: dict[int, Outcome], result: str, why: str
+) -> None:
+    keep_contract(drilled, 0, outcomes)
+    report = await drilled.report([number for number in ALL if number != 10])
+    assert report.result == result
+    assert report.why.endswith(why)
+    assert await drilled.report(ALL) == DrillReport("passed")
+
+
+async def test_a_contract_service_that_finds_a_state_elsewhere_is_given_nothing(drilled: Drilled) -> None:
+    """That is the living copy's, which a restore would set back."""
+    keep_contract(drilled, END, {})
+    asked = []
+
+    async def serve(request: Request, writer: asyncio.StreamWriter) -> None:
+        asked.append(request.line)
+        await drilled.service.serve(request, writer)
+
+    drilled.service.answer = serve
+    report = await drilled.report(ALL)
+    assert report.result == "failed"
+    assert f"tells index {END} in empty directories" in report.why
+    assert asked == ["GET /last-index HTTP/1.1"]

@@ -115,6 +115,7 @@ class ByRequests:
             "service_restart_wanted": copy.service.restart_wanted,
             "restarts": copy.service.restarts,
             "several_workers": isinstance(copy.service, ChildService) and copy.service.several_workers,
+            "why_not_up": copy.service.why_not_up if isinstance(copy.service, ChildService) else "",
             "may_lack": copy.unconfirmed,
             "may_be_lost": copy.majority.may_be_lost,
             "why_rebuilt": copy.recovery.why_rebuilt,

@@ -304,8 +304,11 @@ def saving(config: SidecarConfig) -> Saving | None:
 
 
 def samples(config: SidecarConfig) -> Samples:
-    """Sample reads of the service, by the routes that it has now."""
-    policy, reads = route_policy(config.routes), (Mode.READ, Mode.STALE)
+    """Sample reads of the service, by the routes that it has now.
+
+    A `contract` service gets none: one that is given up as too slow could store its index after a later write's.
+    """
+    policy, reads = route_policy(config.routes), () if config.state == "contract" else (Mode.READ, Mode.STALE)
     return Samples(
         config.app.address, config.snapshot.ignore, lambda target: policy.match(b"GET", target).mode in reads
     )

@@ -46,8 +46,6 @@ def why_not(config: SidecarConfig) -> str:
         return "snapshot.drill is false"
     if config.app.command is None:
         return "somebody else starts the service"
-    if config.state == "contract":
-        return "a service in state contract keeps its own state"
     return "" if config.app.place else "without app.place, a second copy would write where the living one does"
 
 

@@ -155,10 +155,13 @@ class RunDirectory:
             )
         return known
 
-    def refuse_other_driver(self, cluster: ClusterInfo, driver: str) -> None:
-        """Raise Misuse if the state here was taken by another driver, and only that can put it back."""
+    def refuse_other_driver(self, cluster: ClusterInfo, driver: str, *, drops_log: bool = False) -> None:
+        """Raise Misuse if the state here was taken by another driver, and only that can put it back.
+
+        A deploy `drops_log`, so that the log can't stand in for the snapshots.
+        """
         for replica in self._stopped(cluster):
-            if taken := replica.needs_other_driver(driver):
+            if taken := replica.needs_other_driver(driver, drops_log=drops_log):
                 way = {"directory": "--state directory", "files": "--files DIRECTORY"}.get(taken, f"--snapshot {taken}")
                 what = f"the state here was taken by driver {taken} - {self.path}"
                 raise Misuse(what, f"add {way}, as before; --fresh drops the state")

@@ -47,7 +47,8 @@ async def _carried_out(config: SidecarConfig, work: Path) -> DrillReport:
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     driver = compose.driver(config)
     assert driver is not None
-    service = compose.service(config, presumed_fresh=False)
+    # Directories that need not last are not flushed to the disk.
+    service = compose.service(msgspec.structs.replace(config, state="volatile"), presumed_fresh=False)
     address, depth, ignored = config.app.address, config.app.pipeline, config.snapshot.ignore
     http, samples = compose.http_limits(config), compose.samples(config)
     stand_in = StandIn(work, service, driver, address, http, config.state, samples, depth, ignored, homes(work))

@@ -69,8 +69,6 @@ class Supervisor:
         cluster = directory.cluster(run.replicas, run.storage, run.consensus, fresh=fresh)
         directory.refuse_if_half_rescued(cluster)
         directory.refuse_if_left_behind(cluster)
-        if not run.files:
-            directory.refuse_other_driver(cluster, "directory" if run.state == "directory" else run.snapshot.driver)
         self._own = claim_files(run, directory)
         cluster = directory.keep_to_files(cluster, os.path.relpath(files) if files else "")
         plan = ports.plan(run, cluster.members)  # before the project is copied, which may take its time
@@ -112,6 +110,9 @@ class Supervisor:
                 note(f"{cluster.versions[0].change_to(version)}: {NOT_TAKEN}")
             return cluster
         keep_log |= bool(run.files)  # by files, nothing that was answered is executed again
+        if not run.files:
+            driver = "directory" if run.state == "directory" else run.snapshot.driver
+            directory.refuse_other_driver(cluster, driver, drops_log=not keep_log and cluster.versions[:1] != [version])
         ignored, contract = run.snapshot.ignore, run.state == "contract"
         cluster = directory.admit(cluster, version, keep_log=keep_log, ignored=ignored, contract=contract)
         if cluster.left_at is not None:
@@ -316,9 +317,13 @@ class Supervisor:
 
 
 def _may_have_migrated(row: dict[str, Any]) -> bool:
-    """Say whether a copy serves with another state than its snapshot's. Without drills nobody reads that back."""
+    """Say whether a copy may serve with another state than its snapshot's.
+
+    Nobody reads that back without drills, nor where a `contract` service goes on from its own.
+    """
     drill = (row.get("snapshots") or {}).get("drill", {})
-    return row["state"] == "ready" and bool(row.get("may_lack") or drill.get("result") == "off")
+    unread = drill.get("result") == "off" or (drill and row["state_mode"] == "contract")
+    return row["state"] == "ready" and bool(row.get("may_lack") or unread)
 
 
 def sidecar_configs(

@@ -92,16 +92,16 @@ class Stopped(NamedTuple):
             return None
         return SnapshotStore(self.directory / DIRECTORY_NAME, self.identity.cluster).newest_sound()
 
-    def needs_other_driver(self, driver: str) -> str | None:
+    def needs_other_driver(self, driver: str, *, drops_log: bool) -> str | None:
         """Return by which driver its state was taken, if that is another one and can't be done without.
 
-        A copy begins with its newest snapshot; with driver "none" it does so with the log, if that is whole.
+        A copy begins with its newest snapshot; with driver "none" it does so with the log, if that stays whole.
         """
         if not (self.directory / MARKER_NAME).exists():
             return None
         held = SnapshotStore(self.directory / DIRECTORY_NAME, self.identity.cluster).held
         taken = held[0].manifest.driver if held else driver
-        return None if taken == driver or (driver == "none" and not self._is_trimmed()) else taken
+        return None if taken == driver or (driver == "none" and not (drops_log or self._is_trimmed())) else taken
 
     def _is_trimmed(self) -> bool:
         with self._store() as store:

@@ -131,6 +131,7 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     for row in rows:
         if "starts" not in row:  # a supervisor knows better who is down
             lines += [f"{row['name']} does not reach {peer} at {at}" for peer, at in row.get("unreached", {}).items()]
+    lines += [f"{row['name']}'s service does not come up: {row['why_not_up']}" for row in rows if row.get("why_not_up")]
     if {row["executes"] for row in rows if "executes" in row} == {False}:
         lines.append("the service is not up at any replica: if that lasts, the leader's log says why")
     if parted := ", ".join(row["name"] for row in rows if row.get("parted")):

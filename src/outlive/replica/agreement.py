@@ -250,6 +250,10 @@ class Agreement:
         """Say whether the ledger tells that a command was executed."""
         return self._ledger.get(index) not in (NOT_EXECUTED, UNKNOWN)
 
+    def was_set_aside(self, index: Index) -> bool:
+        """Say whether the ledger tells that a command was not executed."""
+        return self._ledger.get(index) == NOT_EXECUTED
+
     def has_unagreed_until(self, index: Index) -> bool:
         """Say whether this copy gave answers up to there that a start from a peer's snapshot would never compare."""
         return self.agreed < min(index, self._ledger.last)

@@ -192,6 +192,8 @@ class Drill:
             await asyncio.to_thread(remove_tree, self._stage.home)  # it may be what has filled the disk
         if drops != self._store.drops:
             raise Misuse("snapshots were dropped meanwhile, and these may have been among them")
+        if report.result == "unclear":
+            raise Misuse(report.why, "the next drill will tell")
         if report.difference is not None and start.manifest.version != end.manifest.version:
             raise Misuse(
                 "it found a difference, but a peer's snapshot is of another version", "have all replicas run the same"

@@ -122,6 +122,8 @@ class ChildService:
         self.restarts = 0
         self.restart_wanted = False
         self.several_workers = False
+        self.why_not_up = ""
+        """Why the last start came to nothing, and what to do about it; empty once the service is up."""
         self.watches_late_workers = False
         """Some servers start their worker only for the first request, and it holds the state from then on."""
         self._started_at: float | None = None
@@ -159,7 +161,7 @@ class ChildService:
                 for pid in places if self._in_memory else servers:
                     self._lives.add(pid)
                 self._lives.settle(await asyncio.to_thread(sockets_at, self._port, servers) if self._in_memory else ())
-                self.several_workers = False
+                self.several_workers, self.why_not_up = False, ""
                 self._look_for_several(servers)
                 self._servers, self._listeners = servers, places
                 self._up_at = time.clock_gettime(time.CLOCK_BOOTTIME)
@@ -362,6 +364,7 @@ class ChildService:
 
     def _tell_not_up(self, attempt: int, lacking: str, elsewhere: str) -> None:
         why, hint = self._explain(lacking, elsewhere)
+        self.why_not_up = f"{why} - {hint}"
         log.error(NOT_UP, port=self._port, attempt=attempt, why=why, hint=hint)
 
     def _explain(self, lacking: str, elsewhere: str) -> tuple[str, str]:

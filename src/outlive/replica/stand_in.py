@@ -55,14 +55,16 @@ ALONE = ReplicaId(0)
 INCOMPLETE = f"{MISSING_STATE}, or copies that had parted before"
 REPLAYS_MAX = 8
 NO_END = f"a second copy of the service fails other requests in each of {REPLAYS_MAX} replays"
+RESTARTED = "the living copy was restarted meanwhile, and has forgotten which requests failed"
+NO_LAST_WRITE = "the last command was no write that succeeded, so a read may have raised the living copy's index"
 
 
 class DrillReport(msgspec.Struct, frozen=True):
     """What a drill found: the snapshot can be used, or can't, or equal commands led to another state."""
 
-    result: Literal["passed", "failed", "parted"]
+    result: Literal["passed", "failed", "parted", "unclear"]
     why: str = ""
-    """Why it failed."""
+    """Why it failed, or why nothing follows from a difference."""
     difference: Difference | None = None
     """Where states differ that must not, and the likely cause."""
 
@@ -200,6 +202,14 @@ class StandIn:
     def _meaning(self, outcome: Outcome) -> bytes:
         return without_fields(self._digest_of(outcome))
 
+    def excuse(self, living: Mapping[Index, Outcome], start: Index, end: Index) -> str:
+        """Say why a `contract` service may rightly come to something else than the `living` copy did, if it may."""
+        if self._mode != "contract":
+            return ""
+        if any(start < index and outcome == OUTCOME_FORGOTTEN for index, outcome in living.items()):
+            return RESTARTED
+        return "" if end in living and living[end].status < 400 else NO_LAST_WRITE
+
     def find_nothing(self) -> None:
         """Raise Misbehaviour if there is a state to be had before any stand-in was started.
 
@@ -241,7 +251,9 @@ class StandIn:
         applier.due = lambda before, after: before.commands < end <= after.commands  # there it stands still, for good
         applier.on_quiet = lambda stretch: None
         restorer = Restorer(store, self._driver, past, _nobody)
-        recovery = Recovery(self._mode, self._service, past, applier, lane, pool, restorer)
+        mode = "volatile" if self._mode == "contract" else self._mode  # it never goes on from a state of its own
+        recovery = Recovery(mode, self._service, past, applier, lane, pool, restorer)
+        recovery.starter.may_share_state = self._mode == "contract"
         running = asyncio.create_task(recovery.run())
         try:
             await self._arrival(end, applier, restorer, running)
@@ -310,6 +322,8 @@ async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequ
             or await _wrong_read(replay, replay_without)
         )
         return not_taken_back(wrong) if wrong else DrillReport("passed")
+    if excuse := stand_in.excuse(living, start.index, end.index):
+        return DrillReport("unclear", f"it found a difference in {parted}, but {excuse}")
     for state in (end, replay.state):  # it may be the export that differs, which is no reason to refuse writes
         if lost := stand_in.between(state, (await stand_in.carry_on(state)).state):
             return not_taken_back(lost)

@@ -14,7 +14,7 @@ import msgspec
 import structlog
 
 from outlive import limits
-from outlive.errors import Misuse
+from outlive.errors import Misbehaviour, Misuse
 from outlive.ordering import Ordering
 from outlive.replica.apply import Applier
 from outlive.replica.majority import HALF_BUILT
@@ -28,6 +28,7 @@ from outlive.types import Index, Outcome
 log = structlog.get_logger(room="replica")
 
 ANOTHER_LOG = "it may hold what another cluster wrote: start it without that, or give this replica its own log back"
+SHARED = "have it keep its state in $OUTLIVE_STATE_DIR, or set snapshot.drill = false"
 
 StateMode = Literal["volatile", "contract", "directory"]
 
@@ -58,6 +59,8 @@ class Starter:
         """Of the snapshot that the service was started with; 0 for none."""
         self.in_question: tuple[Index, Index, Cause, bool] | None = None
         """Commands that were at a `contract` service when it failed, alone or not: it will say if it has them."""
+        self.may_share_state = False
+        """It is a stand-in for a `contract` service, which may find the living copy's state and must not replace it."""
         self._choosing = True
         """The snapshot to begin with is being chosen or restored: another one comes too late for this start."""
         self._mode = mode
@@ -164,6 +167,8 @@ class Starter:
             await self._service.start_fresh(lambda: restorer.restore(snapshot))
         else:
             await self._service.start_fresh(anew=True)  # an import may only add to what a `contract` service has
+            if self.may_share_state and (last := await self._told_index()):
+                raise Misbehaviour(f"a second copy of the service tells index {last} in empty directories", SHARED)
             await restorer.restore(snapshot)
         await restorer.confirm(snapshot)
 
