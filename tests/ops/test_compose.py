@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 from pathlib import Path
 from typing import Any, Literal
@@ -148,3 +149,14 @@ def test_hooks_find_the_port_in_their_words_and_variables(tmp_path: Path) -> Non
     assert driver is not None
     driver.capture(state)
     assert state.getvalue() == b"3001 :3001\n"
+
+
+@pytest.mark.parametrize(("state", "count"), [("volatile", 1), ("contract", 0)])
+async def test_a_contract_service_is_sent_no_sample_reads(tmp_path: Path, state: str, count: int) -> None:
+    service = TinyService()
+    await service.start()
+    samples = compose.samples(config(tmp_path, state=state, app=AppConfig(service.address)))
+    samples.hear([b"GET / HTTP/1.1\r\nHost: service\r\n"])
+    taken = await asyncio.to_thread(samples.take, 1)
+    await service.stop()
+    assert (len(taken), len(service.got)) == (count, 2 * count)

@@ -269,7 +269,7 @@ async def test_an_undecided_command_is_set_aside_by_an_operator(
     restarts = desk.process.restarts
     assert [row["cause"] for row in await desk.rows()] == ["operator"]
     assert desk.tiny.bodies() == [b"8"]
-    desk.copy.majority.rulings.tell(SetAside(1, retried=True))
+    desk.copy.majority.rulings.tell(SetAside(1, has_retrial=True))
     assert (await desk.submit(HARMLESS)).outcome.body == b"2"
     assert desk.notes(SetAside) >= 2
     assert desk.process.restarts == restarts, "a word that comes twice changes nothing"

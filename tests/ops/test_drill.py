@@ -135,6 +135,7 @@ def given(living: SidecarConfig) -> Path:
 
 def lay_out_log(home: Path) -> None:
     ordering = MemoryOrdering([batch_of(command(number)) for number in range(1, 6)])
+    (home / WORK / "server-errors.json").write_text("{}")
     for after in (2, 4):
         part = [entry for entry in ordering.entries(after) if entry.point <= after + 2]
         (home / WORK / f"{after}.log").write_bytes(msgspec.msgpack.encode(part))

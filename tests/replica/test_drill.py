@@ -14,7 +14,7 @@ from tests.replica.parts import batch_of, command, until
 from outlive import limits
 from outlive.errors import NetworkRefused
 from outlive.replica.difference import IDS, Difference
-from outlive.replica.drill import WORK, Drill, Parted, Stage, copied_log
+from outlive.replica.drill import WORK, Drill, Parted, Stage, copied_errors, copied_log
 from outlive.replica.stand_in import DrillReport
 from outlive.replica.trimming import Trimmer
 from outlive.storage.snapshots import SnapshotStore
@@ -46,6 +46,7 @@ class Drilling:
         copy = self.copy
         stage = Stage(self.home, self.perform)
         self.drill = Drill(copy.store, copy.transfer, copy.ordering, copy.me, lambda: copy.recovery.ready, stage)
+        self.drill.server_errors = lambda first, last: {first: 500, last: 503}
         self.drill.on_parted = self.parted.append
         copy.checkpoints.on_taken = self.drill.on_checkpoint
         trimmer = Trimmer(copy.ordering, copy.store, lambda: copy.applier.point, copy.transfer.live)
@@ -56,6 +57,7 @@ class Drilling:
         assert not (self.home / "app").exists(), "what a killed drill has left is gone"
         log = copied_log(self.home / WORK)
         held = [snapshot.index for snapshot in SnapshotStore(self.home / WORK, "test").held]
+        assert copied_errors(self.home / WORK) == {held[1] + 1: 500, held[0]: 503}
         self.seen.append((held, log[0].first_index, log[-1].first_index))
         self.meanwhile()
         if isinstance(self.report, Exception):

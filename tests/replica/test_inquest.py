@@ -69,7 +69,7 @@ async def test_a_command_that_ends_the_service_later_is_named_and_can_be_undone(
     fatal = copy.majority.rulings.fatal
     assert fatal is not None
     assert (fatal.index, fatal.cause, fatal.body) == (7, "ends later", b"7")
-    copy.majority.rulings.tell(SetAside(7, retried=True))
+    copy.majority.rulings.tell(SetAside(7, has_retrial=True))
     await copy.ready(30)
     assert copy.tiny.bodies() == [b"%d" % number for number in range(1, 31) if number != 7]
     assert copy.majority.rulings.fatal is None

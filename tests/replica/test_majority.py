@@ -126,7 +126,7 @@ async def test_a_refusal_of_a_service_that_keeps_its_state_is_on_disk_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, full: bool
 ) -> None:
     three, synced = Three(tmp_path, 2), list[Path]()
-    three.views[THREE].agreement.keeps_each_answer = True
+    three.views[THREE].agreement.in_contract_state = True
     three.answer(THREE, 1)
     monkeypatch.setattr(kept_ledger, "fsync_path", no_room if full else synced.append)
     three.answer(THREE, 2, status=429)
@@ -198,7 +198,7 @@ async def test_all_that_refuses_writes_is_taken_over_from_a_snapshot(tmp_path: P
         sessions.keep(letter(index, command(index), "differs", "body"))
     view = three.start(ONE, 2, sessions)
     view.rulings.tell(Resume(1))
-    view.rulings.tell(SetAside(3, retried=True))
+    view.rulings.tell(SetAside(3, has_retrial=True))
     await until(lambda: view.ahead.known == 5)
     ruling = view.rulings.of(5)
     assert ruling is not None
@@ -297,7 +297,7 @@ async def test_a_command_is_not_left_out_because_it_failed_in_another_way_here(t
 
 async def test_the_answer_of_a_contract_service_survives_a_kill_right_after_it(tmp_path: Path) -> None:
     three = Three(tmp_path, 2)
-    three.views[ONE].agreement.keeps_each_answer = True
+    three.views[ONE].agreement.in_contract_state = True
     three.answer(ONE, 1)
     killed = three.views.pop(ONE)
     assert three.start(ONE, first_life=False).agreement.recalled == 1
@@ -311,7 +311,7 @@ async def test_a_service_that_keeps_its_state_is_in_doubt_until_it_fails_a_faile
     """Without a status its sidecar is killed before it hears one."""
     three = Three(tmp_path, 1)
     late = three.views[THREE]
-    late.agreement.keeps_each_answer = True
+    late.agreement.in_contract_state = True
     for me in (ONE, TWO):
         three.answer(me, 1, status=500)
     await until(lambda: late.agreement.agreed == 1)
@@ -330,7 +330,7 @@ async def test_so_it_is_if_the_others_fail_while_it_may_have_the_command(
 ) -> None:
     three = Three(tmp_path, 1)
     late = three.views[THREE]
-    late.agreement.keeps_each_answer = True
+    late.agreement.in_contract_state = True
     if before != "restarted":  # else the service has not told its index yet
         late.is_sound_until(0)
     if before == "sent":
@@ -347,7 +347,7 @@ async def test_so_it_is_if_the_others_fail_while_it_may_have_the_command(
 async def test_an_answer_that_is_only_assumed_lifts_no_doubt(tmp_path: Path, status: int) -> None:
     three = Three(tmp_path, 1)
     killed = three.views[THREE]
-    killed.agreement.keeps_each_answer = True
+    killed.agreement.in_contract_state = True
     for me in (ONE, TWO):
         three.answer(me, 1, status=status)
     await until(lambda: killed.agreement.agreed == 1)
@@ -358,7 +358,7 @@ async def test_an_answer_that_is_only_assumed_lifts_no_doubt(tmp_path: Path, sta
 def lose_answer(three: Three, me: ReplicaId) -> Majority:
     """Have a service that keeps its own state tell index 1, of which its sidecar knows nothing."""
     view = three.views[me]
-    view.agreement.keeps_each_answer = True
+    view.agreement.in_contract_state = True
     view.is_sound_until(1)
     view.record(1, command(1), OUTCOME_FORGOTTEN, UNKNOWN, more=False)
     return view
@@ -402,7 +402,7 @@ async def test_a_refusal_where_most_have_forgotten_costs_no_rebuild(tmp_path: Pa
     """Every newcomer would meet it again."""
     three = Three(tmp_path, 1)
     late = three.views[THREE]
-    late.agreement.keeps_each_answer = True
+    late.agreement.in_contract_state = True
     for me in (ONE, TWO):
         lose_answer(three, me)
     await until(lambda: late.agreement.agreed == 1)
@@ -414,7 +414,7 @@ async def test_a_refusal_where_most_have_forgotten_costs_no_rebuild(tmp_path: Pa
 async def test_a_copy_that_fails_where_most_have_forgotten_is_rebuilt_once(tmp_path: Path, fails_first: bool) -> None:
     three = Three(tmp_path, 1)
     late = three.views[THREE]
-    late.agreement.keeps_each_answer = True
+    late.agreement.in_contract_state = True
     if fails_first:
         late.agreement._channel = Nobody()  # the others agree before they hear of it
         three.answer(THREE, 1, status=500)
@@ -429,3 +429,12 @@ async def test_a_copy_that_fails_where_most_have_forgotten_is_rebuilt_once(tmp_p
         three.answer(THREE, 1, status=500)
     assert (three.troubles[THREE], late.agreement.confirmed) == ([], 1)
     assert [line["event"] for line in logs] == [FAILS_AGAIN]
+
+
+async def test_the_server_errors_of_most_copies_are_known(three: Three) -> None:
+    for me in (ONE, TWO):
+        three.answer(me, 1, status=404)
+        three.answer(me, 2, status=500)
+    three.answer(ONE, 3, status=503)
+    await until(lambda: three.views[ONE].agreement.agreed == 2)
+    assert three.views[ONE].agreement.server_errors(1, 3) == {2: 500}

@@ -135,7 +135,7 @@ async def undone(tmp_path: Path) -> Three:
         three.answer(me, 1)
         three.answer(me, 2, b"then")
     await until(lambda: all(view.agreement.confirmed == 2 for view in three.views.values()))
-    three.views[ONE].rulings.tell(SetAside(1, retried=True))
+    three.views[ONE].rulings.tell(SetAside(1, has_retrial=True))
     await until(lambda: all(three.troubles.values()))
     return three
 
@@ -165,6 +165,6 @@ async def test_copies_that_all_differ_after_a_command_was_undone_refuse_writes(u
         execute_without_the_first(undone, me, 200 + me)
     await until(lambda: all(view.rulings.halting for view in undone.views.values()))
     sessions = SessionTable()
-    undone.views[ONE].rulings.remember(3, SetAside(1, retried=True), sessions, 0)
+    undone.views[ONE].rulings.remember(3, SetAside(1, has_retrial=True), sessions, 0)
     assert sessions.halt is not None
     assert (sessions.halt.index, sessions.halt.since) == (3, 1)

@@ -189,7 +189,7 @@ async def test_an_operators_word_about_what_a_snapshot_holds_changes_nothing(thr
     sessions = SessionTable()
     sessions.keep(letter(1, command(1), "operator"))
     three.start(THREE, 2, sessions)
-    three.views[ONE].rulings.tell(SetAside(1, retried=True))
+    three.views[ONE].rulings.tell(SetAside(1, has_retrial=True))
     await until(lambda: causes(three) == ["operator", "operator", None])
     assert not three.troubles[THREE]
 
@@ -201,7 +201,7 @@ async def test_a_copy_that_began_with_an_answered_command_undoes_it_as_the_other
     three.start(THREE, 1)
     dropped: list[tuple[Index, Index]] = []
     three.views[THREE].rulings.on_snapshots_invalid = lambda first, last: dropped.append((first, last))
-    three.views[ONE].rulings.tell(SetAside(1, retried=True))
+    three.views[ONE].rulings.tell(SetAside(1, has_retrial=True))
     await until(lambda: all(three.troubles.values()))
     assert dropped == [(1, len(three.log))]
 
@@ -268,7 +268,7 @@ async def test_when_two_differ_and_the_third_is_away_the_command_is_shown_to_the
     answered = three.views[ONE].answered(1)
     assert answered is not None
     assert answered.command.body == b"1"
-    three.views[ONE].rulings.tell(SetAside(1, retried=True))
+    three.views[ONE].rulings.tell(SetAside(1, has_retrial=True))
     await until(lambda: three.troubles[ONE] and three.troubles[TWO])
     assert causes(three)[:2] == ["operator"] * 2
 
@@ -294,7 +294,7 @@ async def test_who_may_have_answered_in_an_earlier_life_reports_nothing_and_an_o
         assert not view.rulings.admit(1)
     await until(lambda: [three.views[me].rulings.undecided for me in (ONE, TWO)] == [1, 1])
     assert len(three.log) == 3
-    three.views[ONE].rulings.tell(SetAside(1, retried=True))
+    three.views[ONE].rulings.tell(SetAside(1, has_retrial=True))
     await until(lambda: causes(three) == ["operator"] * 3)
     await until(lambda: three.views[ONE].rulings.undecided == 0)
 

@@ -74,6 +74,7 @@ class Drilled:
         self.store = SnapshotStore(directory / "given", CLUSTER)
         self.work = directory / "work"
         self.more: Callable[[list[Any]], dict[str, Any]] = lambda notes: {}
+        self.errors: dict[int, int] = {}
         self.mode: StateMode = "volatile"
         self.sessions: list[bytes] = []
         """The table of the later snapshot, in slices."""
@@ -98,7 +99,7 @@ class Drilled:
         self.store = SnapshotStore(work / "given", CLUSTER)
         stand_in = self.stand_in(work, ignored)
         start = self.snapshot(START, [1, 2, 3])
-        return await carry_out(stand_in, start, self.snapshot(END, end), self.log())
+        return await carry_out(stand_in, start, self.snapshot(END, end), self.log(), self.errors)
 
 
 ALL = list(range(1, END + 1))
@@ -121,7 +122,7 @@ async def test_a_command_that_is_set_aside_behind_the_end_is_passed_over(drilled
         await (hang if request.body == b"10" else drilled.service.serve)(request, writer)
 
     drilled.service.answer = hang_at_10
-    word = note_command(SetAside(10, retried=True), b"n" * 16, 0, 0)
+    word = note_command(SetAside(10, has_retrial=True), b"n" * 16, 0, 0)
     drilled.ordering.log += [batch_of(command(END + 1)), batch_of(word), batch_of(command(END + 2))]
     assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
     assert drilled.process.lives[-1][-1] == b"%d" % END, "it stands still where the later snapshot was taken"
@@ -144,6 +145,26 @@ async def test_what_failed_at_living_copies_for_a_moment_is_left_out(drilled: Dr
     sessions.store(11, command(11), Outcome(500, b"", b"busy"))
     drilled.sessions = list(sessions.dump())
     assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
+
+
+@pytest.mark.parametrize("status", [500, 0])
+async def test_passing_failures_count_though_later_answers_have_pushed_them_out(
+    drilled: Drilled, status: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The 10th failed at the living copies. The 20th fails once at a stand-in, or its answer breaks off."""
+    monkeypatch.setattr(limits, "SESSION_BYTES_MAX", 2000)
+    troubles = [http(b"", status) if status else b"nonsense\r\n\r\n"]
+
+    async def fail_once_at_20(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"20" and troubles and 10 not in drilled.service.notes:
+            writer.write(troubles.pop())
+        else:
+            await drilled.service.serve(request, writer)
+
+    drilled.service.answer = fail_once_at_20
+    drilled.errors = {10: 500}
+    assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
+    assert not troubles
 
 
 async def test_a_stand_in_does_not_seem_to_load_if_its_first_command_is_left_out(drilled: Drilled) -> None:
@@ -416,7 +437,9 @@ async def test_a_damaged_snapshot_fails(drilled: Drilled) -> None:
     stand_in = drilled.stand_in(drilled.work)
     start, end = drilled.snapshot(START, [1, 2, 3]), drilled.snapshot(END, ALL)
     start.path.write_bytes(b"x" + start.path.read_bytes()[1:])
-    assert await carry_out(stand_in, start, end, drilled.log()) == DrillReport("failed", "the snapshot can't be read")
+    assert await carry_out(stand_in, start, end, drilled.log(), {}) == DrillReport(
+        "failed", "the snapshot can't be read"
+    )
 
 
 def keep_contract(drilled: Drilled, index: int, outcomes: dict[int, Outcome]) -> None:

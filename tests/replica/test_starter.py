@@ -152,7 +152,7 @@ async def test_a_contract_service_that_may_hold_what_was_set_aside_does_not_serv
     """The power went before this replica's own word reached the disk: it can't tell whether it executed the second."""
     contract.tiny.answer = saves_its_index(contract, first=last)
     contract.deliver(1, 2, 3)
-    contract.majority.rulings.tell(SetAside(2, retried=True))
+    contract.majority.rulings.tell(SetAside(2, has_retrial=True))
     contract.run()
     if serves:
         await contract.ready(4)
@@ -179,7 +179,7 @@ async def test_a_contract_service_does_not_keep_what_it_answered_in_an_earlier_l
         answer = AnswerDigest()(Outcome(200, b"", b"%d" % index))
         agreement._ledger.put(index, UNKNOWN if excused else to_request(command(index).request_id, answer))
     agreement.recalled = agreement.agreed = 3
-    contract.majority.rulings.tell(SetAside(2, retried=True))
+    contract.majority.rulings.tell(SetAside(2, has_retrial=True))
     contract.run()
     await contract.ready(4)
     assert contract.tiny.bodies() == [b"1", b"3"]
@@ -194,7 +194,7 @@ async def test_a_contract_service_without_a_snapshot_executes_the_log_from_its_b
 
     contract.process.forget = forget
     contract.deliver(1, 2, 3)
-    contract.majority.rulings.tell(SetAside(2, retried=True))
+    contract.majority.rulings.tell(SetAside(2, has_retrial=True))
     contract.run()
     await contract.ready(4)
     assert contract.tiny.bodies() == [b"1", b"3"]
@@ -315,6 +315,6 @@ async def test_a_contract_service_comes_back_after_the_command_that_it_hung_in_w
     contract.run()
     contract.deliver(1, 2)
     await until(lambda: b"2" in contract.tiny.bodies())
-    contract.majority.rulings.tell(SetAside(2, retried=True))
+    contract.majority.rulings.tell(SetAside(2, has_retrial=True))
     await until(lambda: contract.process.restarts)
     await contract.ready(3)

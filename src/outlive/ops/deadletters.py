@@ -198,7 +198,7 @@ class DeadLetters:
             done = await self._order(Resume(index, for_good=kept.cause != "alone"), self._still_kept(index))
             how = "dropped, if copies that are rebuilt now agree" if self._rulings.halts.is_over(index) else "dropped"
             return _json({"index": index, "done": how}) if done else _UNKNOWN
-        if not await self._order(SetAside(index, retried=True), lambda: index == self._awaits_operator):
+        if not await self._order(SetAside(index, has_retrial=True), lambda: index == self._awaits_operator):
             return _UNKNOWN
         return _json({"index": index, "done": "set aside"}) if self._rulings.of(index) else _ANSWERED
 

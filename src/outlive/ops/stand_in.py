@@ -20,7 +20,7 @@ from outlive.config import SidecarConfig, load_sidecar
 from outlive.ops import compose
 from outlive.ops.drill import REPORT, SETTINGS
 from outlive.ops.mounts import show_home
-from outlive.replica.drill import WORK, copied_log
+from outlive.replica.drill import WORK, copied_errors, copied_log
 from outlive.replica.read_back import GIVEN_BACK
 from outlive.replica.stand_in import DrillReport, StandIn, carry_out, not_taken_back
 from outlive.storage.snapshots import SnapshotStore
@@ -57,7 +57,7 @@ async def _carried_out(config: SidecarConfig, work: Path) -> DrillReport:
         lost = stand_in.between(given[0], back[0])
         return not_taken_back(lost) if lost else DrillReport("passed")
     end, start = given  # newest first
-    return await carry_out(stand_in, start, end, copied_log(work))
+    return await carry_out(stand_in, start, end, copied_log(work), copied_errors(work))
 
 
 def homes(work: Path) -> re.Pattern[bytes]:

@@ -124,8 +124,8 @@ class Agreement:
         """Is told of a command that has failed at peers, while this copy's answer is not known."""
         self.next_set_aside: Callable[[Index], Index] = lambda first: FOR_EVER
         """Returns the first command from there on that the log says not to execute."""
-        self.keeps_each_answer = False
-        """Each is written before the next command. A service that keeps its own state never gives it again."""
+        self.in_contract_state = False
+        """The service keeps its own state and repeats no answer, so each one is written before the next command."""
         self.agreed = ledger.agreed_at_start
         """Everything up to here has an answer that a majority gave."""
         self.executed: Index = 0
@@ -149,7 +149,7 @@ class Agreement:
         the failure was its own, and the majority gives another answer."""
         self._refused_once: set[Index] = set()
         """Those that this copy has refused (4xx) instead. Once, that may be its own fault, so they are tried again."""
-        self._retried: set[Index] = set()
+        self._asked_again: set[Index] = set()
         """Commands for which this copy was rebuilt once, since it may have failed them alone."""
         self._scanning: tuple[WrongAnswer, Index] | None = None
         """While a wrong copy executes on to find more to leave out: its first wrong answer, and where it stops."""
@@ -215,7 +215,7 @@ class Agreement:
         is_relearned = index > self.agreed and self._ledger.get(index) == UNKNOWN != digest
         if index > self._ledger.last or is_relearned:
             self._ledger.put(index, digest)
-            if self.keeps_each_answer:
+            if self.in_contract_state:
                 self._ledger.keep(self.agreed)
             self._flush_soon(more=more)
         elif not matching_count(digest, self._ledger.get(index)) or self._has_to_retry(index, digest):
@@ -227,12 +227,12 @@ class Agreement:
         They have stored its index, and would remember a failure that they had heard of. So it may be this copy's alone.
         """
         forgotten = self._ledger.first <= index and self._ledger.get(index) == UNKNOWN
-        if not (self.keeps_each_answer and forgotten and any_server_error(digest)) or self._is_excused(index):
+        if not (self.in_contract_state and forgotten and any_server_error(digest)) or self._is_excused(index):
             return False
-        if index in self._retried:
+        if index in self._asked_again:
             log.warning(FAILS_AGAIN, index=index, hint="see whether the copies are equal")
             return False
-        self._retried.add(index)
+        self._asked_again.add(index)
         return True
 
     def _is_excused(self, index: Index) -> bool:
@@ -265,6 +265,10 @@ class Agreement:
     def has_server_error(self, index: Index) -> bool:
         """Say whether the answer on record is a 5xx, which a copy that is given the command now may not repeat."""
         return any_server_error(self._ledger.get(index))
+
+    def server_errors(self, first: Index, last: Index) -> dict[Index, int]:
+        """Return the status of each command in between that most copies have answered with a 5xx."""
+        return self._ledger.server_errors(first, min(last, self.agreed))
 
     def said_503(self, index: Index) -> bool:
         """Say whether it is known that the answer to a command was 503, or a drill has it count so."""
@@ -347,7 +351,7 @@ class Agreement:
         peer.has_other_log = self._has_other_log(message, known)
         if peer.has_other_log:
             self._ignore(peer)
-        peer.hold_to(self._ledger, self.agreed, retries=self.keeps_each_answer)
+        peer.hold_to(self._ledger, self.agreed, retries=self.in_contract_state)
         before = self.agreed
         self._step()
         if self.agreed < peer.agreed and (self.agreed > before or self._may_ask()):
@@ -492,7 +496,7 @@ class Agreement:
         """
         told = (peer.digests(index, index) for peer in self._peers.values())
         answers = [digest for digest in told if digest not in (b"", UNKNOWN)]
-        fitting = [digest for digest in answers if not (self.keeps_each_answer and may_have_failed(digest))]
+        fitting = [digest for digest in answers if not (self.in_contract_state and may_have_failed(digest))]
         if fitting:
             self._ledger.put(index, fitting[0])
             self._flush_soon(more=False)
@@ -527,11 +531,11 @@ class Agreement:
                 begin, end = begin * DIGEST_BYTES, end * DIGEST_BYTES
                 digests = digests[:begin] + excused(digests[begin:end], lost=lost) + digests[end:]
         own = self._ledger.run(first, self.agreed)
-        if self.keeps_each_answer and (unheard := first_unheard_error(own, digests)) is not None:
+        if self.in_contract_state and (unheard := first_unheard_error(own, digests)) is not None:
             self.on_failed_elsewhere(first + unheard)
         self._ledger.put(first, digests)
         same = first_wrongly_executed(own, digests, matching_count(own, digests))
-        if self.keeps_each_answer and UNKNOWN in digests:
+        if self.in_contract_state and UNKNOWN in digests:
             given = Ledger(first, own)
             same = next((at for at in range(same) if self._has_to_retry(first + at, given.get(first + at))), same)
         if same < len(own) // DIGEST_BYTES:
@@ -542,7 +546,7 @@ class Agreement:
             else:
                 self.on_wrong_past(wrong)
         for peer in self._peers.values():
-            peer.hold_to(self._ledger, self.agreed, retries=self.keeps_each_answer)
+            peer.hold_to(self._ledger, self.agreed, retries=self.in_contract_state)
         needless = min(self.agreed - limits.ANSWERS_KEPT, self._ahead.trimmed)
         if needless - self._ledger.first > limits.ANSWERS_KEPT:
             self._ledger.forget(needless)

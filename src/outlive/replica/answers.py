@@ -31,7 +31,8 @@ _NO_FIELDS = bytes(2 + _FIELDS_BYTES)
 """Tells nothing of the request either."""
 
 UNKNOWN = bytes(DIGEST_BYTES)
-"""The command was executed, and its answer is not known any more: agrees with every answer."""
+"""No answer to hold a copy to, so it agrees with every one. It was lost in a crash, lies outside the ledger, or an
+operator has excused it."""
 
 NOT_EXECUTED = b"\0\1" + bytes(14)
 """The command was not executed: it is a note, a repetition, or set aside. What a copy answered to it does not hold."""
@@ -277,6 +278,11 @@ class Ledger:
         """Return the digest at `index`; UNKNOWN where none is held."""
         start = (index - self.first) * DIGEST_BYTES
         return bytes(self._data[start : start + DIGEST_BYTES]) or UNKNOWN if start >= 0 else UNKNOWN
+
+    def server_errors(self, first: Index, last: Index) -> dict[Index, int]:
+        """Return the statuses from `first` to `last` that are 5xx."""
+        statuses = ((index, _code(self.get(index))) for index in range(first, last + 1))
+        return {index: status for index, status in statuses if status >= 500}
 
     def run(self, first: Index, last: Index) -> bytes:
         """Return the digests from `first`, which is not before the first one held, up to `last` or the end."""

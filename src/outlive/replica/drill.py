@@ -38,6 +38,7 @@ log = structlog.get_logger(room="replica")
 WORK = "work"
 """A directory that holds what a drill is given, two snapshots and the log from the first on, and all that it makes."""
 _PART = ".log"
+_ERRORS = "server-errors.json"
 
 
 class Parted(NamedTuple):
@@ -88,6 +89,8 @@ class Drill:
         self.on_parted: Callable[[Parted], None] = lambda parted: None
         self.review: Callable[[DrillReport, Snapshot], DrillReport] = lambda report, end: report
         """Has the last word on a report."""
+        self.server_errors: Callable[[Index, Index], dict[Index, int]] = lambda first, last: {}
+        """Returns which commands have failed at most copies. A snapshot forgets that soon, if answers are large."""
         self._statistics = DrillStatistics("none", "", 0, 0)
         self._store = store
         self._transfer = transfer
@@ -183,6 +186,8 @@ class Drill:
         drops = self._store.drops
         try:
             await asyncio.to_thread(_lay_out, self._stage.home, start, end)
+            errors = msgspec.json.encode(self.server_errors(start.index + 1, end.index))
+            await asyncio.to_thread((self._work / _ERRORS).write_bytes, errors)
             if end.slot not in self._taken:
                 self._transfer.discard(end)  # or this copy would begin with it after a crash, though it may have parted
             if not await self._copy_log(start.slot, self._ordering.status().point):
@@ -250,3 +255,8 @@ def copied_log(work: Path) -> list[Delivered]:
     """Return the log that a drill was given."""
     parts = (path.read_bytes() for path in sorted(work.glob(f"*{_PART}")))
     return [entry for part in parts for entry in msgspec.msgpack.decode(part, type=list[Delivered])]
+
+
+def copied_errors(work: Path) -> dict[Index, int]:
+    """Return the statuses of the commands in that log that have failed at most copies."""
+    return msgspec.json.decode((work / _ERRORS).read_bytes(), type=dict[Index, int])

@@ -184,7 +184,7 @@ class Majority:
     def before_sending(self, index: Index) -> None:
         """Take note that the service is about to get a command."""
         self._may_hold = index
-        if self.agreement.keeps_each_answer and self.agreement.has_server_error(index):
+        if self.agreement.in_contract_state and self.agreement.has_server_error(index):
             self._on_failed_elsewhere(index)
 
     def _on_failed_elsewhere(self, index: Index) -> None:
@@ -192,7 +192,7 @@ class Majority:
 
         It may store the command and be ended before its answer is heard. Its last index would not tell.
         """
-        if not self.agreement.keeps_each_answer or index > self._may_hold:
+        if not self.agreement.in_contract_state or index > self._may_hold:
             return
         if not self._wrong_at:
             self._marked_at = index
@@ -221,7 +221,7 @@ class Majority:
         self.agreement.record(index, answer, more=more)
         if index == self._marked_at == self._wrong_at and answer != UNKNOWN and not self.agreement.differs:
             self.is_sound_until(index)
-        if self.agreement.keeps_each_answer and surely_failed(answer) and index > self.agreement.agreed:
+        if self.agreement.in_contract_state and surely_failed(answer) and index > self.agreement.agreed:
             self._secure_failure(index)
 
     def _secure_failure(self, index: Index) -> None:
@@ -355,7 +355,7 @@ class Majority:
             self.last_set_aside = letter(index, answered.command, ruling.cause, ruling.differing)
         agreement = self.agreement
         is_news = index <= agreement.recalled < self.ahead.known  # its answer may be one that nobody is held to
-        if agreement.keeps_each_answer and (is_news or agreement.has_answer(index)):
+        if agreement.in_contract_state and (is_news or agreement.has_answer(index)):
             self.differs_since(index)  # an earlier life may have executed it, and such a service has kept that
         self._begin_again(index, SET_ASIDE)
 

@@ -42,7 +42,7 @@ class SetAside(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """An operator's decision about a command that is undecided, or that ends the service after its answer."""
 
     index: Index
-    retried: bool = False
+    has_retrial: bool = False
     """What follows the command is compared anew (see `retrials`). Notes of earlier builds have no such answer."""
 
 

@@ -83,7 +83,7 @@ class Recovery:
         self._inquest = Inquest(applier, pool)
         applier.on_call_failed = self._failed.put_nowait
         self._majority.on_rebuild = self._on_difference
-        self._majority.agreement.keeps_each_answer = mode == "contract"
+        self._majority.agreement.in_contract_state = mode == "contract"
         self._majority.believes_503 |= mode == "contract"  # it has told its last index, so it has loaded
 
     @property

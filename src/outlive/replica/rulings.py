@@ -324,7 +324,7 @@ class Rulings:
             if not note.answer and note.index in self._suspects and note.index != self._trying:
                 self.report(note.index, note.cause)
         elif isinstance(note, SetAside):
-            if note.retried:  # also if it is repeated: a copy that starts from a snapshot can't tell the first one
+            if note.has_retrial:  # also if it is repeated: a copy that starts from a snapshot can't tell the first
                 self.retrials[at] = Retrial(note.index, at, self._agreement.executed)
             self._set_aside_by_operator(at, note.index)
         elif isinstance(note, Unrepeatable):

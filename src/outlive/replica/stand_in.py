@@ -35,7 +35,7 @@ from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered, OrderingStatus
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.answers import AnswerDigest, without_fields
-from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applier
+from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applied, Applier
 from outlive.replica.difference import Difference, first_difference
 from outlive.replica.drivers import StateDriver
 from outlive.replica.letters import request_line
@@ -250,6 +250,8 @@ class StandIn:
         end = (until or start).index
         applier.due = lambda before, after: before.commands < end <= after.commands  # there it stands still, for good
         applier.on_quiet = lambda stretch: None
+        failures: dict[Index, Outcome] = {}
+        applier.on_applied = functools.partial(_keep_failure, failures)
         restorer = Restorer(store, self._driver, past, _nobody)
         mode = "volatile" if self._mode == "contract" else self._mode  # it never goes on from a state of its own
         recovery = Recovery(mode, self._service, past, applier, lane, pool, restorer)
@@ -259,7 +261,7 @@ class StandIn:
             await self._arrival(end, applier, restorer, running)
             state = await asyncio.to_thread(take_state, self._driver, store, start)
             misread = await asyncio.to_thread(self._samples.differing, until or start)
-            return Replay(state, applier.sessions.outcomes(), misread, left_out)
+            return Replay(state, failures | applier.sessions.outcomes(), misread, left_out)
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
@@ -293,25 +295,39 @@ def take_state(driver: StateDriver, store: SnapshotStore, like: Snapshot) -> Sna
         raise
 
 
+def _keep_failure(failures: dict[Index, Outcome], applied: Applied) -> None:
+    """Remember a 5xx, which large answers after it would push out of the session table."""
+    if applied.outcome.status >= 500 and not applied.replayed:
+        outcome = applied.outcome
+        failures[applied.index] = outcome if outcome == FAILED_BEFORE else Outcome(outcome.status, b"", b"")
+
+
 async def _nobody(slot: Slot) -> None:
     raise Misbehaviour("the snapshot can't be read")
 
 
-async def carry_out(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered]) -> DrillReport:
-    """Have the stand-in begin with `start`, execute `log` up to `end`, and hold its state beside the one in there."""
+async def carry_out(
+    stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered], errors: Mapping[Index, int]
+) -> DrillReport:
+    """Have the stand-in begin with `start`, execute `log` up to `end`, and hold its state beside the one in there.
+
+    `errors` has the status of each command that failed at the living copies.
+    """
     try:
         await asyncio.to_thread(stand_in.find_nothing)
-        return await _compared(stand_in, start, end, log)
+        failures = {index: Outcome(status, b"", b"") for index, status in errors.items()}
+        return await _compared(stand_in, start, end, log, failures | SessionTable.load(end.sessions()).outcomes())
     except (OutliveError, OSError) as error:
         return DrillReport("failed", str(error))
 
 
-async def _compared(stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered]) -> DrillReport:
+async def _compared(
+    stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered], living: Mapping[Index, Outcome]
+) -> DrillReport:
     restored = await stand_in.carry_on(start)
     if lost := stand_in.between(start, restored.state):
         return not_taken_back(lost)
     misread = await _wrong_read(restored, lambda _: stand_in.carry_on(start))
-    living = SessionTable.load(end.sessions()).outcomes()
     replay_without = functools.partial(stand_in.carry_on, start, log, end)
     replay = await _like_living(replay_without, living, lambda state: stand_in.between(state, end))
     parted = stand_in.between(replay.state, end)
@@ -342,12 +358,12 @@ async def _like_living(
     A living copy is rebuilt in the same cases. Otherwise one locked file would stop all writes.
     Raises Misbehaviour if there is no end of that.
     """
-    failed_there, succeeded = _failed(living), {index for index, outcome in living.items() if outcome.status < 400}
+    failed_there, refused = _failed(living), {index for index, outcome in living.items() if outcome.status >= 400}
     left_out = failed_here = frozenset[Index]()
     for _ in range(REPLAYS_MAX):
         replay = await replay_without(left_out)
         failed = _failed(replay.outcomes)
-        broke_off = {index for index, outcome in replay.outcomes.items() if outcome.status == 502} & succeeded
+        broke_off = {index for index, outcome in replay.outcomes.items() if outcome.status == 502} - refused
         made_good = failed_there - failed - left_out
         failed_before, failed_here = failed_here, (failed - failed_there) | broke_off
         if failed_here <= failed_before and not (made_good and differs(replay.state)):

@@ -102,7 +102,7 @@ class Sidecar:
         if halt is not None:
             rulings.tell(Resume(halt.index))
         if rulings.undecided:
-            rulings.tell(SetAside(rulings.undecided, retried=True))
+            rulings.tell(SetAside(rulings.undecided, has_retrial=True))
 
     def kill(self) -> None:
         """End the process as SIGKILL does, and its child with it."""
