@@ -162,7 +162,7 @@ def test_a_contract_copy_that_has_lost_a_write_is_found_and_gets_it_back(cluster
             files.execute("UPDATE notes SET text = '' WHERE rowid = ?", (number,))
     refusal = json.loads(noted.until_refused().body)
     assert "/text of its state" in refusal["title"]
-    (index,) = re.findall(r"deadletter drop (\d+)", refusal["detail"])
+    (index,) = re.findall(r"deadletter drop (\d+)", refusal["hint"])
     drop = (sys.executable, "-m", "outlive", "deadletter", "drop", index, "--data-dir", noted.cluster.data_dir)
     subprocess.run(drop, check=True, timeout=30)
     noted.until(lambda found: all(one["log_begins"] for one in found), "all have trimmed")

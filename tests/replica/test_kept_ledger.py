@@ -202,7 +202,7 @@ def test_a_rescue_keeps_the_agreed_answers_up_to_an_index(file: Path, last: int,
     first.put(1, digests(1, 2, 3, 4))
     first.settle(3)
     first.outvoted.touch()
-    cut_file(file, KIND, last, ())
+    cut_file(file, KIND, last, (), lambda index: None)
     again = opened(file)
     assert (held(again), again.agreed_at_start, again.forgotten_until) == ((1, digests(*left)), len(left), None)
 
@@ -214,8 +214,10 @@ def test_a_rescue_keeps_the_answers_to_what_was_voted_for(file: Path, voted: byt
     first = opened(file, first_life=True)
     first.put(1, to_request(b"aa", created) + SAID_503 + to_request(b"cc", created) + SAID_503)
     first.settle(4)
-    cut_file(file, KIND, 0, [bytes([letter]) * 16 for letter in voted])
+    marks: list[int] = []
+    cut_file(file, KIND, 0, [bytes([letter]) * 16 for letter in voted], marks.append)
     assert opened(file).last == last
+    assert marks == [4 if last == 3 else 2]
 
 
 def test_a_rescue_says_that_it_drops_a_damaged_file(file: Path) -> None:
@@ -223,7 +225,9 @@ def test_a_rescue_says_that_it_drops_a_damaged_file(file: Path) -> None:
     first.put(1, digests(1, 2, 3))
     first.settle(3)
     file.write_bytes(file.read_bytes()[:-1] + b"x")
+    marks: list[int] = []
     with capture_logs() as said:
-        cut_file(file, KIND, 3, ())
+        cut_file(file, KIND, 3, (), marks.append)
     assert not file.exists()
+    assert marks == [1]
     assert [line["why"].startswith("damaged") for line in said] == [True]

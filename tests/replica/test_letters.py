@@ -49,6 +49,7 @@ def test_writes_are_refused_by_naming_the_request_whose_answers_differ(differing
     assert differing in told["title"]
     assert likely in told["hint"]
     assert "outlive deadletter drop 7" in told["hint"]
+    assert "go back to the old version" in told["hint"]
 
 
 def test_all_copies_tell_the_same() -> None:

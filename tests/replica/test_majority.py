@@ -81,6 +81,24 @@ async def test_a_rescue_right_after_a_kill_keeps_the_answers_that_have_left(tmp_
     assert Three(left.parent, 2).views[ONE].agreement.is_agreed_failure(1)
 
 
+@pytest.mark.parametrize("rescued", [True, False])
+@pytest.mark.parametrize(("status", "wrong_at"), [(500, 2), (429, 2), (200, 0)])
+async def test_a_copy_whose_lone_failure_is_dropped_counts_as_wrong(
+    tmp_path: Path, rescued: bool, status: int, wrong_at: int
+) -> None:
+    """A rescue drops what is not agreed, and so do other ignored fields. A `contract` service would be believed."""
+    three = Three(tmp_path, 3)
+    for index in (1, 2, 3):
+        three.answer(THREE, index, status=status if index == 2 else 200)
+    three.views[THREE].close()
+    if rescued:
+        majority.forget_lost_answers(3, (), tmp_path / "r3", NOISE)
+    options = MajorityOptions(noise=NOISE if rescued else ("Date",))
+    ordering = MemoryOrdering(three.log)
+    Majority(THREE, ordering, Nobody(), tmp_path / "r3", WORLD.now_ms, bytes, options).close()
+    assert three.start(THREE).wrong_at == wrong_at
+
+
 async def test_the_first_wrong_answer_counts(tmp_path: Path) -> None:
     """A service that got no further than between two of them holds something else all the same."""
     view = Three(tmp_path, 1).views[THREE]
@@ -431,7 +449,8 @@ async def test_a_copy_that_fails_where_most_have_forgotten_is_rebuilt_once(tmp_p
     assert [line["event"] for line in logs] == [FAILS_AGAIN]
 
 
-async def test_the_server_errors_of_most_copies_are_known(three: Three) -> None:
+async def test_the_server_errors_of_most_copies_are_known(tmp_path: Path) -> None:
+    three = Three(tmp_path, 3)
     for me in (ONE, TWO):
         three.answer(me, 1, status=404)
         three.answer(me, 2, status=500)

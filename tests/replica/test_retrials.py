@@ -13,7 +13,7 @@ from outlive import limits
 from outlive.replica.answers import DIGEST_BYTES, NOT_EXECUTED, UNKNOWN, without_fields
 from outlive.replica.majority import RETRIED
 from outlive.replica.notes import Resume, SetAside
-from outlive.replica.retrials import Retrial
+from outlive.replica.retrials import IN_A_REPLAY, Retrial
 from outlive.replica.sessions import SessionTable
 from outlive.types import Outcome, ReplicaId
 
@@ -158,6 +158,7 @@ async def test_copies_are_held_to_what_they_answer_after_a_command_was_undone(un
     assert not any(undone.troubles.values())
     execute_without_the_first(undone, ONE, 401)
     assert [(trouble.at, trouble.counts, trouble.undone) for trouble in undone.troubles[ONE]] == [(3, True, True)]
+    assert (undone.troubles[ONE][0].why, undone.troubles[ONE][0].parts) == (IN_A_REPLAY, {})
 
 
 async def test_copies_that_all_differ_after_a_command_was_undone_refuse_writes(undone: Three) -> None:

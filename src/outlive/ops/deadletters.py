@@ -34,6 +34,8 @@ from outlive.replica.letters import Letter, is_halt, letter
 from outlive.replica.notes import Note, Resume, SetAside
 from outlive.types import Call, Index, Outcome, Reply
 
+_REBUILT = "dropped, if copies that are rebuilt now agree; they may then hold other values than clients were told"
+
 
 class DeadLetters:
     """Answers requests for /deadletters. `local` says that the listener is on loopback."""
@@ -196,7 +198,7 @@ class DeadLetters:
         index = kept.index
         if index != self._awaits_operator:
             done = await self._order(Resume(index, for_good=kept.cause != "alone"), self._still_kept(index))
-            how = "dropped, if copies that are rebuilt now agree" if self._rulings.halts.is_over(index) else "dropped"
+            how = _REBUILT if self._rulings.halts.is_over(index) else "dropped"
             return _json({"index": index, "done": how}) if done else _UNKNOWN
         if not await self._order(SetAside(index, has_retrial=True), lambda: index == self._awaits_operator):
             return _UNKNOWN

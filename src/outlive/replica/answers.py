@@ -284,6 +284,11 @@ class Ledger:
         statuses = ((index, _code(self.get(index))) for index in range(first, last + 1))
         return {index: status for index, status in statuses if status >= 500}
 
+    def first_failure(self, first: Index) -> Index:
+        """Return the first command from there on that may have had no effect; 0 if there is none."""
+        held = range(max(first, self.first), self.last + 1)
+        return next((index for index in held if may_have_failed(self.get(index))), 0)
+
     def run(self, first: Index, last: Index) -> bytes:
         """Return the digests from `first`, which is not before the first one held, up to `last` or the end."""
         assert first >= self.first, (first, self.first)

@@ -122,7 +122,9 @@ class Checkpoints:
             applied = self._applier.applied
             await asyncio.sleep(limits.LAST_CHECKPOINT_QUIET_SECONDS)
         self._applier.holds += 1  # what is ordered from now on is for the next start
-        if not (self._halted or (self._store.held and self._store.held[0].index == applied)):
+        if self._halted:
+            log.warning("no last snapshot is taken, since writes are refused", hint="a deploy needs one: drop first")
+        elif not (self._store.held and self._store.held[0].index == applied):
             self._begin(self._applier.stretch)
             if self._task is not None:
                 await self._task

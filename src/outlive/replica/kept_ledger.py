@@ -17,7 +17,7 @@ from __future__ import annotations
 import contextlib
 import os
 import struct
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from zlib import crc32
 
@@ -53,6 +53,8 @@ class KeptLedger(Ledger):
         """All is agreed up to here, as far as the file tells."""
         self.forgotten_until: Index | None = 0 if first_life else None
         """This copy may have answered commands up to here and not know it; None while it is not known how far."""
+        self.dropped_failure: Index = 0
+        """The first failure among the answers that were dropped for being of another kind; 0 if there is none."""
         self._path = path
         self._outdated = path.with_suffix(_OUTDATED)
         """The file has this name while it can't be written: what it tells holds, but there was more."""
@@ -195,20 +197,27 @@ class KeptLedger(Ledger):
             self.agreed_at_start, place = agreed, end
         if kind != self.kind:
             super().put(self.first, without_fields(self.run(self.first, self.agreed_at_start)))
+            self.dropped_failure = self.first_failure(self.agreed_at_start + 1)
             super().cut(self.agreed_at_start)  # those that are not agreed would count as other answers
             self.forgotten_until = None
 
 
-def cut_file(path: Path, kind: bytes, chosen: Index, voted: Iterable[bytes]) -> None:
-    """Leave only agreed answers to the commands of a rescued replica in its file; none, if that is damaged."""
+def cut_file(path: Path, kind: bytes, chosen: Index, voted: Iterable[bytes], mark: Callable[[Index], None]) -> None:
+    """Leave only agreed answers to the commands of a rescued replica in its file; none, if that is damaged.
+
+    Before that, `mark` is told of the first one that goes and may be a failure.
+    """
     path.with_suffix(_OUTVOTED).unlink(missing_ok=True)
     try:
         ledger = KeptLedger(path, kind, first_life=False)
     except StorageBroken as error:
         log.warning("all answers are dropped: a request that had failed may be executed now", why=error.what)
+        mark(1)
     else:
         # One that is not agreed may be a failure of this copy alone.
         last = min(ledger.last_answer_to(voted, chosen), ledger.agreed_at_start)
+        if failure := ledger.first_failure(last + 1) or ledger.dropped_failure:
+            mark(failure)
         if ledger.first <= last:
             ledger.cut(last)
             ledger.forgotten_until = None

@@ -77,11 +77,12 @@ def refusal_for(letter: Letter) -> Outcome:
         hint = f"only an operator can have it executed, and may have done so: `outlive deadletter show {letter.index}`"
         return problem(502, "set_aside", letter.why, hint)
     likely = _LIKELY.get(letter.differing.split(",")[0].lower(), "clocks, random numbers or ids made by each copy")
-    causes = f"the likely cause is {likely}, or that the service was changed; " if letter.head else ""  # why tells it
+    causes = f"the likely cause is {likely}; " if letter.head else ""  # why tells it
+    changed = "if the service was changed, go back to the old version first, or a drop accepts what this one does; "
     return problem(
         503,
         "not_deterministic",
         letter.why,
-        f"{causes}writes are refused until you run `outlive deadletter drop {letter.index}`; mend the service or"
-        " ignore the field too, or it will happen again; this attempt was not executed",
+        f"{causes}{changed}writes are refused until you run `outlive deadletter drop {letter.index}`; mend the"
+        " service or ignore the field too, or it will happen again; this attempt was not executed",
     )

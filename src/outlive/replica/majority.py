@@ -48,7 +48,7 @@ log = structlog.get_logger(room="replica")
 
 DIRECTORY_NAME = "answers"
 """What a replica answered, and has to stand by, is there beside its log."""
-_LEDGER, _REPORTS = "ledger", "reports"
+_LEDGER, _REPORTS, _WRONG = "ledger", "reports", "wrong"
 
 
 class MajorityOptions(NamedTuple):
@@ -139,7 +139,7 @@ class Majority:
         self.histories = Histories(me, lambda: self.ahead.electorate, self._settled, _parted)
         self._open: deque[Answered] = deque()
         """This copy's answers that are not agreed yet."""
-        self._wrong = directory / "wrong"
+        self._wrong = directory / _WRONG
         self._wrong_at = self._wrong_kept = _read_mark(self._wrong)
         self._marked_at: Index = 0
         """The last command for which `wrong_at` was set until its answer is heard."""
@@ -158,6 +158,8 @@ class Majority:
         """It is known that the service does not load; else it may, as long as `_may_be_loading` says so."""
         self.had_time_to_load = False
         """The same, until this copy is ready: it got the longest pause. The next start may load again."""
+        if ledger.dropped_failure:
+            self.differs_since(ledger.dropped_failure)
         self.agreement.on_minority = self._on_minority
         self.agreement.on_split = self._on_split
         self.agreement.on_wrong_past = self.differs_since
@@ -285,11 +287,12 @@ class Majority:
         answered = self.answered(index)
         command = None if answered is None or not answered.command.method else answered.command
         request, body = (b"", b"") if command is None else (command.head, command.body)
-        parts = {} if answered is None else self.digest_of.parts(answered.outcome)
+        parts = {} if answered is None or command is None else self.digest_of.parts(answered.outcome)
         counts = index <= self.agreement.agreed  # else it is only its own earlier answer that it can't give again
         # What is left out in the end is no reason to give up.
         counts &= not (is_made_good(agreed, ours) or self.agreement.left_out(index))
-        why, transient = differing_part(ours, agreed, parts), may_be_transient(agreed, ours)
+        why = IN_A_REPLAY if index in self.rulings.retrials else differing_part(ours, agreed, parts)
+        transient = may_be_transient(agreed, ours)
         # The old statuses after a request that an operator took back are gone, so any difference may be a loss.
         undone = is_undone(agreed, ours, parts) or self.rulings.is_operator_set_aside(index)
         self.on_rebuild(Trouble(index, why, transient, counts, request, body, undone, parts))
@@ -377,10 +380,15 @@ def forget_lost_answers(chosen: Index, voted: Iterable[bytes], directory: Path, 
     """Drop the answers to commands that a rescued replica lacks, for others take their places. Raises OSError.
 
     It has those up to `chosen`, and then those with the ids in `voted`. Their answers stay. Without them a replay would
-    execute what had failed, and give its ids to other requests.
+    execute what had failed, and give its ids to other requests. A `contract` service is rebuilt if a failure goes: its
+    index would pass for proof that it has the command.
     """
+
+    def mark(index: Index) -> None:
+        replace_file(directory / _WRONG, b"%d" % min(index, _read_mark(directory / _WRONG) or index))
+
     (directory / _REPORTS).unlink(missing_ok=True)  # they were promises to replicas that are gone
-    cut_file(directory / _LEDGER, AnswerDigest(noise).kind, chosen, voted)
+    cut_file(directory / _LEDGER, AnswerDigest(noise).kind, chosen, voted, mark)
 
 
 def _read_mark(file: Path) -> Index:
