@@ -71,6 +71,10 @@ def test_a_migration_that_is_in_no_snapshot_is_not_skipped(clusters: Clusters) -
     assert post(cluster, "one") == 201
     cluster.settled()
     assert cluster.stop() == 0
+    forgetful = Cluster(migrating, cluster.directory)
+    clusters.started.append(forgetful)
+    assert forgetful.process.wait(30) == 2
+    assert not (cluster.data_dir / "before-1").exists(), "without the driver, it is refused before the log is dropped"
     assert_runs(clusters, migrating, ["one"])
 
     refused = Cluster(last, cluster.directory, *DIRECTORY)

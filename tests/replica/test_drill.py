@@ -31,6 +31,10 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "SNAPSHOT_TELL_SECONDS", 0.01)
 
 
+def errors(first: int, last: int) -> dict[int, int]:
+    return {first: 500, last: 503}
+
+
 class Drilling:
     """A copy with all that trims its log; what its drills find is what the test says."""
 
@@ -44,9 +48,11 @@ class Drilling:
         self.parted: list[Parted] = []
         self.meanwhile: Callable[[], None] = lambda: None
         copy = self.copy
-        stage = Stage(self.home, self.perform)
-        self.drill = Drill(copy.store, copy.transfer, copy.ordering, copy.me, lambda: copy.recovery.ready, stage)
-        self.drill.server_errors = lambda first, last: {first: 500, last: 503}
+        self.obstacle = ""
+        stage = Stage(self.home, self.perform, lambda: self.obstacle)
+        self.drill = Drill(
+            copy.store, copy.transfer, copy.ordering, copy.me, lambda: copy.recovery.ready, stage, errors
+        )
         self.drill.on_parted = self.parted.append
         copy.checkpoints.on_taken = self.drill.on_checkpoint
         trimmer = Trimmer(copy.ordering, copy.store, lambda: copy.applier.point, copy.transfer.live)
@@ -221,6 +227,14 @@ async def test_a_difference_that_is_unclear_neither_stops_writes_nor_cuts_the_lo
         await until(lambda: put_off(logs))
     assert "it was restarted" in put_off(logs)[0]
     assert not any(member.parted or member.copy.store.proven for member in cluster.members)
+
+
+async def test_where_no_second_copy_may_be_started_the_log_is_cut_untried(alone: Cluster) -> None:
+    (one,) = alone.members
+    one.obstacle = "its state is elsewhere"
+    await alone.goes_on(3 * DISTANCE)
+    await until(lambda: all(alone.begins()))
+    assert (one.drill.statistics()[:2], one.seen) == (("off", "its state is elsewhere"), [])
 
 
 async def test_what_was_put_off_waits_for_a_newer_snapshot(cluster: Cluster) -> None:

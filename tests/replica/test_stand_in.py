@@ -24,7 +24,7 @@ from outlive.replica.notes import SetAside, note_command
 from outlive.replica.samples import NO_ANSWER, Samples
 from outlive.replica.service import Prepare
 from outlive.replica.sessions import SessionTable
-from outlive.replica.stand_in import INCOMPLETE, NO_LAST_WRITE, RESTARTED, DrillReport, StandIn, carry_out
+from outlive.replica.stand_in import INCOMPLETE, INDEX_NOT_STORED, RESTARTED, DrillReport, StandIn, carry_out
 from outlive.replica.starter import StateMode
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Outcome
@@ -442,34 +442,36 @@ async def test_a_damaged_snapshot_fails(drilled: Drilled) -> None:
     )
 
 
-def keep_contract(drilled: Drilled, index: int, outcomes: dict[int, Outcome]) -> None:
-    """Have the service tell `index` at its start, and the living copy remember these `outcomes`."""
-    drilled.mode = "contract"
-    drilled.service.given = lambda: {"index": index, "notes": drilled.service.notes}
-    drilled.more = lambda notes: {"index": index}
-    sessions = SessionTable()
-    for at, outcome in outcomes.items():
-        sessions.store(at, command(at), outcome)
-    drilled.sessions = list(sessions.dump())
+def keep_contract(drilled: Drilled, index: Callable[[list[int]], int]) -> list[str]:
+    """Have the service tell the `index` of its notes. Return the requests that it will get."""
+    drilled.mode, asked = "contract", []
 
+    async def serve(request: Request, writer: asyncio.StreamWriter) -> None:
+        asked.append(request.line)
+        if request.line.startswith("GET /last-index"):
+            writer.write(http(b'{"index": %d}' % index(drilled.service.notes)))
+        else:
+            await drilled.service.serve(request, writer)
 
-DONE = Outcome(200, b"", b"")
+    drilled.service.answer = serve
+    return asked
 
 
 @pytest.mark.parametrize(
-    ("outcomes", "result", "why"),
+    ("forgotten", "last_stored", "result", "why"),
     [
-        ({END: DONE}, "parted", ""),
-        ({START: OUTCOME_FORGOTTEN, END: DONE}, "parted", ""),
-        ({10: OUTCOME_FORGOTTEN, END: DONE}, "unclear", RESTARTED),
-        ({END: Outcome(404, b"", b"")}, "unclear", NO_LAST_WRITE),
-        ({}, "unclear", NO_LAST_WRITE),
+        (START, END, "parted", ""),
+        (10, END, "unclear", RESTARTED),
+        (START, END - 1, "unclear", INDEX_NOT_STORED),
     ],
 )
 async def test_a_contract_copy_has_parted_only_if_nothing_else_explains_its_state(
-    drilled: Drilled, outcomes: dict[int, Outcome], result: str, why: str
+    drilled: Drilled, forgotten: int, last_stored: int, result: str, why: str
 ) -> None:
-    keep_contract(drilled, 0, outcomes)
+    keep_contract(drilled, lambda notes: min(len(notes), last_stored))
+    sessions = SessionTable()
+    sessions.store(forgotten, command(forgotten), OUTCOME_FORGOTTEN)
+    drilled.sessions = list(sessions.dump())
     report = await drilled.report([number for number in ALL if number != 10])
     assert report.result == result
     assert report.why.endswith(why)
@@ -478,14 +480,7 @@ async def test_a_contract_copy_has_parted_only_if_nothing_else_explains_its_stat
 
 async def test_a_contract_service_that_finds_a_state_elsewhere_is_given_nothing(drilled: Drilled) -> None:
     """That is the living copy's, which a restore would set back."""
-    keep_contract(drilled, END, {})
-    asked = []
-
-    async def serve(request: Request, writer: asyncio.StreamWriter) -> None:
-        asked.append(request.line)
-        await drilled.service.serve(request, writer)
-
-    drilled.service.answer = serve
+    asked = keep_contract(drilled, lambda notes: END)
     report = await drilled.report(ALL)
     assert report.result == "failed"
     assert f"tells index {END} in empty directories" in report.why

@@ -55,7 +55,15 @@ def stage(config: SidecarConfig, name: str) -> Stage | None:
     They are told the name: a service that finds its state by the replica's name must not find a living copy's.
     """
     home = Path(config.data_dir) / name
-    return None if why_not(config) else Stage(home, lambda: perform(config, home))
+    return None if why_not(config) else Stage(home, lambda: perform(config, home), lambda: _obstacle(config))
+
+
+def _obstacle(config: SidecarConfig) -> str:
+    """A `contract` service may keep its state anywhere. A second copy must not start on the living one's files."""
+    state_dir = config.app.state_dir
+    if config.state != "contract" or (state_dir is not None and os.listdir(state_dir)):
+        return ""
+    return "a service in state contract that keeps nothing in $OUTLIVE_STATE_DIR may share its state with a second copy"
 
 
 async def perform(config: SidecarConfig, home: Path) -> DrillReport:

@@ -60,13 +60,15 @@ class Stage(NamedTuple):
 
     home: Path
     perform: Callable[[], Awaitable[DrillReport]]
+    obstacle: Callable[[], str] = lambda: ""
+    """Says why no second copy of the service may be started, if that is so. Then snapshots count untried."""
 
 
 class DrillStatistics(NamedTuple):
     """What operators want to know of the last drill here."""
 
     result: str
-    """passed, failed or parted; none before the first."""
+    """passed, failed or parted; none before the first; off if it could not be held."""
     why: str
     restored: Index
     """The snapshot that the stand-in began with,"""
@@ -85,11 +87,12 @@ class Drill:
         me: ReplicaId,
         ready: Callable[[], bool],
         stage: Stage,
+        server_errors: Callable[[Index, Index], dict[Index, int]],
     ) -> None:
         self.on_parted: Callable[[Parted], None] = lambda parted: None
         self.review: Callable[[DrillReport, Snapshot], DrillReport] = lambda report, end: report
         """Has the last word on a report."""
-        self.server_errors: Callable[[Index, Index], dict[Index, int]] = lambda first, last: {}
+        self._server_errors = server_errors
         """Returns which commands have failed at most copies. A snapshot forgets that soon, if answers are large."""
         self._statistics = DrillStatistics("none", "", 0, 0)
         self._store = store
@@ -126,12 +129,18 @@ class Drill:
         while True:
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
             if self._due() and self._ready() and self._ordering.writable:
-                start, end = await self._pair()
                 try:
-                    await self._carry_out(start, end)
+                    await self._hold()
                 except (Misuse, OSError) as error:
                     log.warning("restore drill put off", why=str(error))
                     self._put_off = self._taken[-1]
+
+    async def _hold(self) -> None:
+        if why := self._stage.obstacle():
+            self._statistics = DrillStatistics("off", why, 0, 0)
+            self._store.prove(self._taken[-1])
+        else:
+            await self._carry_out(*await self._pair())
 
     # --- when --------------------------------------------------------------------------------------------------------
 
@@ -186,7 +195,7 @@ class Drill:
         drops = self._store.drops
         try:
             await asyncio.to_thread(_lay_out, self._stage.home, start, end)
-            errors = msgspec.json.encode(self.server_errors(start.index + 1, end.index))
+            errors = msgspec.json.encode(self._server_errors(start.index + 1, end.index))
             await asyncio.to_thread((self._work / _ERRORS).write_bytes, errors)
             if end.slot not in self._taken:
                 self._transfer.discard(end)  # or this copy would begin with it after a crash, though it may have parted

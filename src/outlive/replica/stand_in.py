@@ -45,7 +45,7 @@ from outlive.replica.restore import Restorer
 from outlive.replica.samples import ANSWER, MISSING_STATE, NO_ANSWER, Samples
 from outlive.replica.service import Service
 from outlive.replica.sessions import SessionTable
-from outlive.replica.starter import StateMode
+from outlive.replica.starter import Starter, StateMode
 from outlive.replica.upstream import Upstream
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Base, Batch, Index, Membership, Outcome, ReplicaId, Slot
@@ -56,7 +56,7 @@ INCOMPLETE = f"{MISSING_STATE}, or copies that had parted before"
 REPLAYS_MAX = 8
 NO_END = f"a second copy of the service fails other requests in each of {REPLAYS_MAX} replays"
 RESTARTED = "the living copy was restarted meanwhile, and has forgotten which requests failed"
-NO_LAST_WRITE = "the last command was no write that succeeded, so a read may have raised the living copy's index"
+INDEX_NOT_STORED = "the last command did not store its index, and a read may have raised the living copy's index"
 
 
 class DrillReport(msgspec.Struct, frozen=True):
@@ -79,6 +79,8 @@ class Replay(NamedTuple):
     """A sample read to which it gave another answer than the living copy."""
     left_out: frozenset[Index]
     """Commands that it was not given."""
+    told_index: Index | None
+    """How far a `contract` service says it got."""
 
 
 ReplayWithout = Callable[[frozenset[Index]], Awaitable[Replay]]
@@ -202,14 +204,6 @@ class StandIn:
     def _meaning(self, outcome: Outcome) -> bytes:
         return without_fields(self._digest_of(outcome))
 
-    def excuse(self, living: Mapping[Index, Outcome], start: Index, end: Index) -> str:
-        """Say why a `contract` service may rightly come to something else than the `living` copy did, if it may."""
-        if self._mode != "contract":
-            return ""
-        if any(start < index and outcome == OUTCOME_FORGOTTEN for index, outcome in living.items()):
-            return RESTARTED
-        return "" if end in living and living[end].status < 400 else NO_LAST_WRITE
-
     def find_nothing(self) -> None:
         """Raise Misbehaviour if there is a state to be had before any stand-in was started.
 
@@ -261,7 +255,8 @@ class StandIn:
             await self._arrival(end, applier, restorer, running)
             state = await asyncio.to_thread(take_state, self._driver, store, start)
             misread = await asyncio.to_thread(self._samples.differing, until or start)
-            return Replay(state, failures | applier.sessions.outcomes(), misread, left_out)
+            told = await _told_index(recovery.starter) if self._mode == "contract" else None
+            return Replay(state, failures | applier.sessions.outcomes(), misread, left_out, told)
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
@@ -293,6 +288,14 @@ def take_state(driver: StateDriver, store: SnapshotStore, like: Snapshot) -> Sna
     except BaseException:
         writer.abandon()
         raise
+
+
+async def _told_index(starter: Starter) -> Index:
+    try:
+        async with asyncio.timeout(limits.DRILL_SILENCE_SECONDS_MAX):
+            return await starter.told_index()
+    except TimeoutError:
+        raise Misbehaviour("a second copy of the service does not answer GET /last-index") from None
 
 
 def _keep_failure(failures: dict[Index, Outcome], applied: Applied) -> None:
@@ -338,13 +341,22 @@ async def _compared(
             or await _wrong_read(replay, replay_without)
         )
         return not_taken_back(wrong) if wrong else DrillReport("passed")
-    if excuse := stand_in.excuse(living, start.index, end.index):
+    if excuse := _excuse(replay, living, start.index, end.index):
         return DrillReport("unclear", f"it found a difference in {parted}, but {excuse}")
     for state in (end, replay.state):  # it may be the export that differs, which is no reason to refuse writes
         if lost := stand_in.between(state, (await stand_in.carry_on(state)).state):
             return not_taken_back(lost)
     by_chance = stand_in.between(replay.state, (await replay_without(replay.left_out)).state)
     return DrillReport("parted", difference=by_chance or msgspec.structs.replace(parted, cause=INCOMPLETE))
+
+
+def _excuse(replay: Replay, living: Mapping[Index, Outcome], start: Index, end: Index) -> str:
+    """Say why a `contract` service may rightly come to something else than the `living` copy did, if it may."""
+    if replay.told_index is None:
+        return ""
+    if any(start < index and outcome == OUTCOME_FORGOTTEN for index, outcome in living.items()):
+        return RESTARTED
+    return "" if replay.told_index == end else INDEX_NOT_STORED
 
 
 async def _like_living(

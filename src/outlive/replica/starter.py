@@ -99,7 +99,7 @@ class Starter:
         snapshot = None if self._restorer is None else await self._restorer.newest()
         self.began_with = 0 if snapshot is None else snapshot.index
         if self._mode == "contract" and self._majority.wrong_at != HALF_BUILT:
-            last = await self._told_index()
+            last = await self.told_index()
             if last >= self.began_with and not self._majority.agreement.has_unagreed_until(self.began_with):
                 return await self._go_on(last, snapshot)
         await self._rebuild(snapshot)
@@ -167,7 +167,7 @@ class Starter:
             await self._service.start_fresh(lambda: restorer.restore(snapshot))
         else:
             await self._service.start_fresh(anew=True)  # an import may only add to what a `contract` service has
-            if self.may_share_state and (last := await self._told_index()):
+            if self.may_share_state and (last := await self.told_index()):
                 raise Misbehaviour(f"a second copy of the service tells index {last} in empty directories", SHARED)
             await restorer.restore(snapshot)
         await restorer.confirm(snapshot)
@@ -175,7 +175,7 @@ class Starter:
     async def _start_over(self) -> None:
         """Have a `contract` service execute the log from its beginning. Raises RestoreFailed if it knows some of it."""
         await self._service.start_fresh(anew=True)
-        if last := await self._told_index():
+        if last := await self.told_index():
             what = (
                 f"the service has to begin anew, since it may hold what the others do not, and still tells index {last}"
             )
@@ -188,7 +188,7 @@ class Starter:
         else:
             self._applier.load(snapshot.manifest.facts, await self._restorer.sessions(snapshot))
 
-    async def _told_index(self) -> Index:
+    async def told_index(self) -> Index:
         """Return how far a `contract` service got, once it runs and says so."""
         last = None
         while last is None:

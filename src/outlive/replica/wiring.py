@@ -175,10 +175,10 @@ class Copy:
             transfer.samples = self.checkpoints.samples = read_back.samples
             transfer.misread = read_back.misread
         if drills is not None:
-            self.drill = Drill(store, transfer, ordering, options.me, lambda: self.recovery.ready, drills)
+            errors = majority.agreement.server_errors
+            self.drill = Drill(store, transfer, ordering, options.me, lambda: self.recovery.ready, drills, errors)
             if read_back is not None:
                 self.drill.review = read_back.review
-            self.drill.server_errors = majority.agreement.server_errors
             self.checkpoints.on_taken = self.drill.on_checkpoint
             self.drill.on_parted = lambda parted: majority.disown(
                 parted.last, b"", f"{parted.where} of its state ({parted.cause})", equal_until=parted.equal_until
