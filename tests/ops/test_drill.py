@@ -123,9 +123,10 @@ def test_where_no_second_copy_can_be_started_it_is_said(tmp_path: Path, changes:
 def test_a_contract_service_is_drilled_once_it_is_seen_to_use_its_own_directory(tmp_path: Path, state: Any) -> None:
     stage = drill.stage(msgspec.structs.replace(drilled(tmp_path, ["app"]), state=state), "drill")
     assert stage is not None
+    assert bool(stage.obstacle()) == (state == "contract")
     (tmp_path / "app").mkdir()
     assert bool(stage.obstacle()) == (state == "contract")
-    (tmp_path / "app" / "notes.db").touch()
+    (tmp_path / "app" / ".notes").touch()
     assert not stage.obstacle()
 
 

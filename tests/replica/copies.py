@@ -139,7 +139,7 @@ class Copy:
             Channel(mesh, self.me), self.store, self.ordering, lambda: self.applier.applied, random.Random(number)
         )
         mesh.ends[self.me] = self.transfer
-        restorer = Restorer(self.store, self.driver, self.ordering, self.transfer.obtain)
+        self.restorer = restorer = Restorer(self.store, self.driver, self.ordering, self.transfer.obtain)
         self.recovery = Recovery(mode, self.process, self.ordering, self.applier, self.lane, self.pool, restorer)
         self.transfer.on_overtaken = self.recovery.starter.begin_again
         self._running: list[asyncio.Task[None]] = []

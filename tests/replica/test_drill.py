@@ -38,7 +38,7 @@ def errors(first: int, last: int) -> dict[int, int]:
 class Drilling:
     """A copy with all that trims its log; what its drills find is what the test says."""
 
-    def __init__(self, number: int, directory: Path, mesh: Mesh, log: list[Batch]) -> None:
+    def __init__(self, number: int, directory: Path, mesh: Mesh, log: list[Batch], obstacle: str) -> None:
         self.copy = Copy(number, directory / "snapshots", mesh, log, entries=DISTANCE)
         self.home = directory / "drill"
         (self.home / "app").mkdir(parents=True)
@@ -48,7 +48,7 @@ class Drilling:
         self.parted: list[Parted] = []
         self.meanwhile: Callable[[], None] = lambda: None
         copy = self.copy
-        self.obstacle = ""
+        self.obstacle = obstacle
         stage = Stage(self.home, self.perform, lambda: self.obstacle)
         self.drill = Drill(
             copy.store, copy.transfer, copy.ordering, copy.me, lambda: copy.recovery.ready, stage, errors
@@ -80,10 +80,12 @@ class Drilling:
 class Cluster:
     """Copies of one log, the first of which leads."""
 
-    def __init__(self, directory: Path, size: int) -> None:
+    def __init__(self, directory: Path, size: int, obstacle: str = "") -> None:
         self.log: list[Batch] = []
         mesh = Mesh()
-        self.members = [Drilling(number, directory / str(number), mesh, self.log) for number in range(1, size + 1)]
+        self.members = [
+            Drilling(number, directory / str(number), mesh, self.log, obstacle) for number in range(1, size + 1)
+        ]
         for member in self.members[1:]:
             member.copy.ordering.leads = False
 
@@ -229,12 +231,26 @@ async def test_a_difference_that_is_unclear_neither_stops_writes_nor_cuts_the_lo
     assert not any(member.parted or member.copy.store.proven for member in cluster.members)
 
 
-async def test_where_no_second_copy_may_be_started_the_log_is_cut_untried(alone: Cluster) -> None:
-    (one,) = alone.members
-    one.obstacle = "its state is elsewhere"
-    await alone.goes_on(3 * DISTANCE)
-    await until(lambda: all(alone.begins()))
+async def test_a_copy_that_may_start_no_second_one_trusts_its_snapshots_and_proves_none(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 3, "its state is elsewhere")
+    one, *others = cluster.members
+    for member in others:
+        member.obstacle, member.report = "", DrillReport("failed", "refused")
+    await cluster.goes_on(3 * DISTANCE)
+    await until(lambda: cluster.begins()[0])
     assert (one.drill.statistics()[:2], one.seen) == (("off", "its state is elsewhere"), [])
+    assert [member.copy.store.proven for member in others] == [0, 0]
+    for member in cluster.members:
+        await member.close()
+
+
+async def test_an_obstacle_that_comes_later_stops_no_drill(alone: Cluster) -> None:
+    """The service has lost its files."""
+    (one,) = alone.members
+    await alone.goes_on(DISTANCE)
+    one.obstacle = "its directory is empty"
+    await alone.goes_on(DISTANCE)
+    await until(lambda: one.drill.statistics().result == "passed")
 
 
 async def test_what_was_put_off_waits_for_a_newer_snapshot(cluster: Cluster) -> None:

@@ -272,6 +272,23 @@ async def test_a_contract_service_behind_the_log_gets_the_snapshot(contract: Cop
     assert contract.keeper.bodies() == bodies(11, 15)
 
 
+async def test_a_contract_service_that_can_not_be_emptied_serves_from_a_doubted_snapshot(
+    contract: Copy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The log is whole, but is no way out: the service keeps its state elsewhere, and would not begin anew."""
+
+    async def doubt(snapshot: Snapshot) -> Doubt:
+        return Doubt("it can't be read back", certain=False)
+
+    again = await next_life(contract, tmp_path)
+    monkeypatch.setattr(again.restorer, "_read_back", doubt)
+    again.applier.majority.differs_since(12)
+    again.run()
+    await again.ready(15)
+    assert (again.keeper.kept, again.restorer.unconfirmed) == (bodies(1, 15), "it can't be read back")
+    await again.close()
+
+
 async def test_a_contract_service_is_not_believed_after_a_restore_that_broke_off(contract: Copy) -> None:
     """It has imported a part, and tells index 0. The log must not be executed on top of that.
 

@@ -61,7 +61,7 @@ def stage(config: SidecarConfig, name: str) -> Stage | None:
 def _obstacle(config: SidecarConfig) -> str:
     """A `contract` service may keep its state anywhere. A second copy must not start on the living one's files."""
     state_dir = config.app.state_dir
-    if config.state != "contract" or (state_dir is not None and os.listdir(state_dir)):
+    if config.state != "contract" or (state_dir is not None and any(Path(state_dir).glob("*"))):
         return ""
     return "a service in state contract that keeps nothing in $OUTLIVE_STATE_DIR may share its state with a second copy"
 

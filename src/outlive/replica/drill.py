@@ -61,7 +61,7 @@ class Stage(NamedTuple):
     home: Path
     perform: Callable[[], Awaitable[DrillReport]]
     obstacle: Callable[[], str] = lambda: ""
-    """Says why no second copy of the service may be started, if that is so. Then snapshots count untried."""
+    """Says why no second copy of the service may be started, if that is so."""
 
 
 class DrillStatistics(NamedTuple):
@@ -126,23 +126,29 @@ class Drill:
     async def run(self) -> None:
         """Look for ever; ends by being cancelled."""
         await asyncio.to_thread(remove_tree, self._stage.home)  # of a drill that the last process did not finish
+        await self._wait_until_possible()
         while True:
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
             if self._due() and self._ready() and self._ordering.writable:
+                start, end = await self._pair()
                 try:
-                    await self._hold()
+                    await self._carry_out(start, end)
                 except (Misuse, OSError) as error:
                     log.warning("restore drill put off", why=str(error))
                     self._put_off = self._taken[-1]
 
-    async def _hold(self) -> None:
-        if why := self._stage.obstacle():
-            self._statistics = DrillStatistics("off", why, 0, 0)
-            self._store.prove(self._taken[-1])
-        else:
-            await self._carry_out(*await self._pair())
-
     # --- when --------------------------------------------------------------------------------------------------------
+
+    async def _wait_until_possible(self) -> None:
+        """Turn drills off at this replica if an obstacle lasts until its first checkpoint.
+
+        A later one does not count: a directory that has become empty is a fault for a drill to find.
+        """
+        while (why := self._stage.obstacle()) and not self._taken:
+            await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
+        if why:
+            self._statistics = DrillStatistics("off", why, 0, 0)
+            self._store.prove(limits.COUNTER_MAX)  # which peers take for no proof
 
     def _due(self) -> bool:
         last = max(self._store.proven, self._tried)

@@ -316,7 +316,11 @@ class Majority:
 
     @property
     def wrong_at(self) -> Index:
-        """The first command after which a service that keeps its own state held something else; 0 if there is none."""
+        """The first command after which a service that keeps its own state held something else; 0 if there is none.
+
+        `differs_since` sets it, also in advance of a command that has failed at peers, and `HALF_BUILT` during a
+        rebuild. `is_sound_until` clears it: after a rebuild, or once the service is seen not to hold that command.
+        """
         return self._wrong_at
 
     def differs_since(self, index: Index) -> None:

@@ -43,8 +43,6 @@ class ReadBack(NamedTuple):
         """Say why the service that has just started may not hold the snapshot's state."""
         self.samples.hear(sample.head for sample in snapshot.manifest.samples)  # or the next one would have none
         try:
-            if self.stage.obstacle():
-                return None  # it may keep its state where no earlier start is possible
             same = await asyncio.to_thread(_has_same_bytes, self.driver, snapshot)
             report = DrillReport("passed") if same else await _compare(self.driver, self.stage, snapshot)
         except (OutliveError, OSError) as error:

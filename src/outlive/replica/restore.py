@@ -97,15 +97,20 @@ class Restorer:
             begin = self._ordering.base.slot
             if (0 if snapshot is None else snapshot.slot) >= begin:
                 break
-            if self._store.reconsider():
-                self._all_failed = True
-                continue  # what the service refused is all there is
+            if self.reconsider():
+                continue
             log.warning("no snapshot here for the beginning of the log", slot=begin)
             await self._obtain(begin)
         if snapshot is not None and snapshot.slot > self._ordering.status().point:
             facts = snapshot.manifest.facts
             self._ordering.install(facts.base, facts.membership)
         return snapshot
+
+    def reconsider(self) -> bool:
+        """Try the snapshots again that were given up, for they are all there is. False if none was."""
+        any_given_up = self._store.reconsider()
+        self._all_failed |= any_given_up
+        return any_given_up
 
     async def restore(self, snapshot: Snapshot) -> None:
         """Put the service's state in its place. Raises RestoreFailed."""
@@ -147,7 +152,7 @@ class Restorer:
         any_version = taken_by == self.version or doubt.lacking
         usable = (other for other in self._store.held if any_version or other.manifest.version == taken_by)
         earlier = any(begin <= other.slot < snapshot.slot for other in usable)
-        return not begin or (earlier and not self._all_failed)
+        return (earlier or not begin) and not self._all_failed
 
     def _give_up(self, snapshot: Snapshot, why: str) -> None:
         self._failure, self._failed_at = why, max(self._failed_at, snapshot.slot)

@@ -235,6 +235,7 @@ class StandIn:
         store.adopt(Snapshot(room / "start", start.data))
         facts = start.manifest.facts
         past = Past(facts.base, facts.membership, log)
+        # Calls get far more time than `call_seconds`: `ops/stand_in.py` raises the limit for this whole process.
         lane = Upstream(self._address, self._http, 1, depth=self._depth)
         pool = Upstream(self._address, self._http, 1)
         options = MajorityOptions(wait=False, first_life=True)

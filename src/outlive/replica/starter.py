@@ -176,6 +176,8 @@ class Starter:
         """Have a `contract` service execute the log from its beginning. Raises RestoreFailed if it knows some of it."""
         await self._service.start_fresh(anew=True)
         if last := await self.told_index():
+            if self._restorer is not None:
+                self._restorer.reconsider()  # a restore may replace what can't be emptied
             what = (
                 f"the service has to begin anew, since it may hold what the others do not, and still tells index {last}"
             )
