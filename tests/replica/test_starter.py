@@ -133,6 +133,38 @@ async def test_a_contract_service_found_to_differ_while_it_was_away_does_not_ser
     assert not contract.recovery.ready
 
 
+@pytest.mark.parametrize("stores_index", [True, False])
+async def test_a_contract_service_that_drops_a_call_is_not_taken_to_have_done_it(
+    contract: Copy, stores_index: bool
+) -> None:
+    """Its handler fails once, and the server closes the connection for that."""
+    kept: list[bytes] = []
+    index, faults = [0], [b"2"]
+
+    def empty() -> None:
+        kept.clear()
+        index[0] = 0
+
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("GET /last-index"):
+            writer.write(http(b'{"index": %d}' % index[0]))
+        elif request.body in faults:
+            faults.clear()
+            index[0] += stores_index
+            writer.close()
+        else:
+            index[0] = int(request.fields["log-index"])
+            kept.append(request.body)
+            await echo(request, writer)
+
+    contract.tiny.answer, contract.process.forget = respond, empty
+    contract.run()
+    contract.deliver(1, 2, 3)
+    await contract.ready(3)
+    assert kept == [b"1", b"2", b"3"]
+    assert contract.tiny.bodies() == (kept if stores_index else kept[1:]), "it begins anew only if it has to"
+
+
 async def test_a_contract_service_goes_on_after_its_own_last_index(contract: Copy) -> None:
     contract.tiny.answer = saves_its_index(contract)
     contract.run()
@@ -262,7 +294,7 @@ async def test_a_command_that_a_contract_service_took_before_it_died_is_not_repe
     async def die_after_saving(request: Request, writer: asyncio.StreamWriter) -> None:
         saved[0] = max(saved[0], int(request.fields.get("log-index", "0")))
         if request.body == b"2":
-            writer.transport.abort()
+            asyncio.get_running_loop().create_task(contract.process.kill())
         else:
             writer.write(http(b'{"index": %d}' % saved[0]))
 

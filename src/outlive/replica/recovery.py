@@ -299,6 +299,8 @@ class Recovery:
                 # It, or those after it, may have been executed or not. Alone on a rebuilt service it will show.
                 if ended:
                     self._note_end()
+                elif self._mode == "contract":  # it may have failed, and have stored the index all the same
+                    self._majority.differs_since(self._applier.current_index)
                 self._suspect("ended")  # a lost connection counts as that, too
                 if not (ended or self._lane.single_use):
                     log.warning("calls were lost with their connection: each gets its own from now on")
