@@ -196,6 +196,19 @@ async def test_who_decides_about_writes_is_told_where_states_differ(alone: Clust
     assert alone.members[0].parted == [Parted(31, 60, "/notes/3, row 1", IDS, equal_until=0)]
 
 
+@pytest.mark.parametrize("restarted", [True, False])
+async def test_copies_that_have_parted_go_back_no_further_than_their_logs_may_start(
+    alone: Cluster, restarted: bool
+) -> None:
+    """There is no snapshot of the proven place here: it is a peer's, or a restart has forgotten that it was proven."""
+    (one,) = alone.members
+    one.report, ordering = PARTED, one.copy.ordering
+    one.meanwhile = lambda: ordering.trim(ordering.base_at(20)) if restarted else one.copy.store.prove(20)
+    await alone.goes_on(2 * DISTANCE)
+    await until(lambda: one.parted)
+    assert one.parted[0].equal_until == 20
+
+
 def put_off(logs: Sequence[Mapping[str, str]]) -> list[str]:
     return [line["why"] for line in logs if line["event"] == "restore drill put off"]
 

@@ -256,8 +256,8 @@ class RunDirectory:
             raise IdentityRefused(
                 f"{change}, and what was asked since (requests: {requests}) would be executed again by other rules:"
                 f" answered writes could vanish - {self.path}",
-                "if it answers and stores them alike, add --keep-log; else have the old version take a last snapshot"
-                " (docs/operations.md, A deploy, also if it has no snapshots yet); --fresh drops them",
+                "if it answers and stores them alike, failed ones too, add --keep-log; else have the old version take a"
+                " last snapshot (docs/operations.md, A deploy, also if it has no snapshots yet); --fresh drops them",
             )
 
     def _refuse_if_unmigrated(self, cluster: ClusterInfo, version: Version) -> None:

@@ -245,7 +245,15 @@ class Drill:
         elif before != report.result:
             log.error(_TOLD[report.result], **facts, hint=_HINTS[report.result])
         if parted is not None:
-            self.on_parted(Parted(start.index + 1, end.index, str(parted), parted.cause, self._store.proven_index))
+            self.on_parted(Parted(start.index + 1, end.index, str(parted), parted.cause, self._equal_until(start)))
+
+    def _equal_until(self, start: Snapshot) -> Index:
+        """Return the place that is proven. A copy whose log starts after it could not be compared anew.
+
+        A restart forgets what is proven, but the log is cut no further than that.
+        """
+        slot = max(min(self._store.proven, start.slot), self._ordering.base.slot)
+        return self._ordering.base_at(slot).index
 
 
 _TOLD = {
