@@ -234,12 +234,25 @@ PLANTED: Mapping[str, Planted] = {
     "files: keys-early": _files(files.KEYS_EARLY, _CRASHES),
     "files: keys-late": _files(files.KEYS_LATE, _CRASHES),
     "files: keys-barrier": _files(files.KEYS_BARRIER, _CRASHES | {Fault.SLOW_CALL: 0.5})._replace(alone=True),
-    "files: repeat": _files(files.REPEAT, _DEATHS),
+    "files: repeat": _files(files.REPEAT, _ZOMBIES),
     "files: image-alone": _files(files.IMAGE_ALONE, {Fault.ADDED: 1 / 30}),
     "files: copy": _files(files.COPY, _REBOOTS, _PROMISES | _BROKEN_IMAGE),
     "files: trim": _files(files.TRIM, _REBOOTS),
     "files: compare": _files(files.COMPARE, _REBOOTS, _BROKEN_IMAGE),
 }
+
+TRIED_FIRST: Mapping[str, int] = {
+    "lease read after pause": 28,
+    "lease read after pause, Raft": 13,
+    "reads by an old barrier": 32,
+    "lost pieces of snapshots not asked for again": 15,
+    "files: chosen": 45,
+    "files: barrier-first": 15,
+    "files: barrier-weak": 29,
+    "files: keys-late": 36,
+    "files: copy": 14,
+}
+"""Seeds that have caught bugs which seldom show. If a change of the code spoils one, the hunt only takes longer."""
 
 ELSEWHERE = (
     "forward raw bytes (tests/intercept)",
@@ -276,7 +289,7 @@ def run_planted(name: str, seed: int) -> Report:
 
 def hunt(name: str) -> Catch:
     """Run seed after seed with a bug, until one of the invariants it is meant to break does."""
-    for seed in range(1, SEEDS_MAX + 1):
+    for seed in sorted(range(1, SEEDS_MAX + 1), key=lambda seed: seed != TRIED_FIRST.get(name)):
         broken = invariant(run_planted(name, seed))
         if broken in PLANTED[name].caught_by:
             return Catch(seed, broken)
