@@ -122,7 +122,7 @@ class Majority:
         options: MajorityOptions,
     ) -> None:
         self.on_rebuild: Callable[[Trouble], None] = lambda trouble: None
-        self.on_snapshots_doubted: Callable[[Index, Index], None] = lambda first, last: None
+        self.on_drop_unproven: Callable[[Index, Index], None] = lambda first, last: None
         """Told which commands all copies execute anew. Earlier snapshots are in doubt too, unless they are proven."""
         self.last_sent: Callable[[], Index] = lambda: self.agreement.executed
         """Returns the last command that the service may have seen."""
@@ -222,7 +222,7 @@ class Majority:
             log.warning("a request that fails now may have succeeded before", what=what)
         self.agreement.record(index, answer, more=more)
         if index == self._marked_at == self._wrong_at and answer != UNKNOWN and not self.agreement.differs:
-            self.is_sound_until(index)
+            self.is_sound_until(index)  # no later command is at the service: `contract` allows no pipeline
         if self.agreement.in_contract_state and surely_failed(answer) and index > self.agreement.agreed:
             self._secure_failure(index)
 
@@ -369,7 +369,7 @@ class Majority:
     def _on_retrial(self, first: Index, last: Index) -> None:
         if first <= self.ahead.trimmed:
             log.warning("old answers are not compared anew", index=first, why="the log begins after them")
-        self.on_snapshots_doubted(first, last)
+        self.on_drop_unproven(first, last)
         self._begin_again(max(first, self.ahead.trimmed + 1), RETRIED)
 
     def _begin_again(self, index: Index, why: str) -> None:

@@ -30,7 +30,7 @@ from outlive.replica.reads import BAD_UPSTREAM
 from outlive.replica.rebuilds import Rebuilds
 from outlive.replica.restore import Restorer
 from outlive.replica.service import Service
-from outlive.replica.starter import Starter, StateMode
+from outlive.replica.starter import Interrupted, Starter, StateMode
 from outlive.replica.upstream import CallFailed, Fate, Upstream
 from outlive.types import Index, Slot
 
@@ -324,7 +324,7 @@ class Recovery:
         if self._majority.serves and first > self._majority.agreement.agreed:
             self._believe_snapshots()  # or a few poisonous requests in a row would be blamed on the snapshot
         if self._mode == "contract":
-            self.starter.in_question = first, last, cause, alone
+            self.starter.interrupted = Interrupted(first, last, cause, alone)
         else:
             self._majority.rulings.failed(first, cause, alone=alone)
 

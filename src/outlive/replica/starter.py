@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import Literal
+from typing import Literal, NamedTuple
 
 import msgspec
 import structlog
@@ -41,6 +41,15 @@ class LastIndex(msgspec.Struct, frozen=True):
     index: int
 
 
+class Interrupted(NamedTuple):
+    """The commands that were at a service when it failed; `alone` if it had nothing else to do."""
+
+    first: Index
+    last: Index
+    cause: Cause
+    alone: bool
+
+
 class Starter:
     """Starts one copy of the service, and has the applier stand where that stands."""
 
@@ -57,8 +66,8 @@ class Starter:
         """A snapshot came that leads further than this copy."""
         self.began_with: Index = 0
         """Of the snapshot that the service was started with; 0 for none."""
-        self.in_question: tuple[Index, Index, Cause, bool] | None = None
-        """Commands that were at a `contract` service when it failed, alone or not: it will say if it has them."""
+        self.interrupted: Interrupted | None = None
+        """What was at a `contract` service when it failed: it will say if it has that."""
         self.may_share_state = False
         """It is a stand-in for a `contract` service, which may find the living copy's state and must not replace it."""
         self._choosing = True
@@ -139,10 +148,9 @@ class Starter:
 
         This copy does not know what became of commands after `known`: it may have executed them before a power cut.
         """
-        question, self.in_question = self.in_question, None
-        if question is not None and last < question[1]:
-            first, _, cause, alone = question
-            self._majority.rulings.failed(max(first, last + 1), cause, alone=alone)
+        calls, self.interrupted = self.interrupted, None
+        if calls is not None and last < calls.last:
+            self._majority.rulings.failed(max(calls.first, last + 1), calls.cause, alone=calls.alone)
         rulings = self._majority.rulings
         set_aside = rulings.of(last) is not None or rulings.next_set_aside(known + 1) <= last
         return set_aside or rulings.has_to_answer_anew(last) or 0 < self._majority.wrong_at <= last

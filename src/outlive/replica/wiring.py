@@ -160,7 +160,7 @@ class Copy:
         ordering, majority, applier = self._ordering, self.majority, self.applier
         store, driver, schedule, drills, read_back, version = saving
         majority.rulings.on_snapshots_invalid = functools.partial(self._drop_snapshots, store)
-        majority.on_snapshots_doubted = functools.partial(self._drop_unproven, store)
+        majority.on_drop_unproven = functools.partial(self._drop_unproven, store)
         channel = MeshChannel(mesh, Channel.STATE)
         self.transfer = transfer = Transfer(channel, store, ordering, lambda: applier.applied, world.rng)
         mesh.subscribe(Channel.STATE, transfer.on_message)

@@ -367,7 +367,7 @@ class SnapshotStore:
 
     @property
     def proven_index(self) -> Index:
-        """Of the newest snapshot here that is proven; 0 if there is none."""
+        """Of the newest snapshot here that is known to be proven; 0 if there is none, as after a restart."""
         return next((snapshot.index for snapshot in self.held if snapshot.slot <= self.proven), 0)
 
     @property
