@@ -133,11 +133,13 @@ async def test_a_contract_service_found_to_differ_while_it_was_away_does_not_ser
     assert not contract.recovery.ready
 
 
-@pytest.mark.parametrize("stores_index", [True, False])
+@pytest.mark.parametrize(("stores_index", "hangs"), [(True, False), (False, False), (True, True)])
 async def test_a_contract_service_that_drops_a_call_is_not_taken_to_have_done_it(
-    contract: Copy, stores_index: bool
+    stores_index: bool, hangs: bool
 ) -> None:
-    """Its handler fails once, and the server closes the connection for that."""
+    """Its handler fails once. The server closes the connection for that, or says nothing."""
+    contract = Copy("contract", call_seconds=0.5)
+    contract.majority.agreement.answered_by_peer = lambda index: True  # type: ignore[method-assign]  # or it is set aside
     kept: list[bytes] = []
     index, faults = [0], [b"2"]
 
@@ -151,7 +153,8 @@ async def test_a_contract_service_that_drops_a_call_is_not_taken_to_have_done_it
         elif request.body in faults:
             faults.clear()
             index[0] += stores_index
-            writer.close()
+            if not hangs:
+                writer.close()
         else:
             index[0] = int(request.fields["log-index"])
             kept.append(request.body)
@@ -163,6 +166,7 @@ async def test_a_contract_service_that_drops_a_call_is_not_taken_to_have_done_it
     await contract.ready(3)
     assert kept == [b"1", b"2", b"3"]
     assert contract.tiny.bodies() == (kept if stores_index else kept[1:]), "it begins anew only if it has to"
+    await contract.close()
 
 
 async def test_a_contract_service_goes_on_after_its_own_last_index(contract: Copy) -> None:

@@ -290,6 +290,7 @@ class Recovery:
                 return failed.why
             if failed.fate is Fate.SILENT:
                 others = self._pool.busy or self.is_passing() or self._applier.in_flight > 1
+                self._distrust_index()
                 self._suspect("silent", alone=not others)
                 return failed.why
             # Who ends in good order closes its connections first. It sends nothing malformed: all others would wait.
@@ -299,8 +300,8 @@ class Recovery:
                 # It, or those after it, may have been executed or not. Alone on a rebuilt service it will show.
                 if ended:
                     self._note_end()
-                elif self._mode == "contract":  # it may have failed, and have stored the index all the same
-                    self._majority.differs_since(self._applier.current_index)
+                else:
+                    self._distrust_index()
                 self._suspect("ended")  # a lost connection counts as that, too
                 if not (ended or self._lane.single_use):
                     log.warning("calls were lost with their connection: each gets its own from now on")
@@ -310,6 +311,11 @@ class Recovery:
             # HUNG_UP, BROKEN or MALFORMED: the service got just this call, and lives. So that is its answer.
             log.warning("bad answer recorded as 502", index=self._applier.current_index, why=failed.why)
             self._applier.settle(BAD_UPSTREAM)
+
+    def _distrust_index(self) -> None:
+        """A `contract` service lives and gives no answer: it may have failed, and stored the index all the same."""
+        if self._mode == "contract" and self._applier.in_flight:
+            self._majority.differs_since(self._applier.current_index)
 
     def _suspect(self, cause: Cause, *, alone: bool = True) -> None:
         """Have what was at the service looked into. An answer that is still on its way comes too late.
