@@ -133,13 +133,43 @@ async def test_a_contract_service_found_to_differ_while_it_was_away_does_not_ser
     assert not contract.recovery.ready
 
 
+def hear_of_an_answer(copy: Copy) -> None:
+    agreement = copy.majority.agreement
+    agreement.answered_by_peer = lambda index: True  # type: ignore[method-assign]  # there is no peer here
+    agreement.peers_answers = lambda index: [AnswerDigest()(Outcome(200, b"", b"2"))]  # type: ignore[method-assign]
+
+
+@pytest.mark.parametrize("a_peer_answered", [True, False])
+async def test_a_command_that_always_hangs_once_it_is_stored_holds_nothing_up(
+    a_peer_answered: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "ANSWERED_CALL_FACTOR", 1)
+    monkeypatch.setattr(limits, "REST_SECONDS", 0.01)
+    contract, index = Copy("contract", call_seconds=0.5), [0]
+    if a_peer_answered:
+        hear_of_an_answer(contract)
+
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        index[0] = int(request.fields.get("log-index", index[0]))
+        if request.body != b"2":
+            writer.write(http(b'{"index": %d}' % index[0]))
+
+    contract.tiny.answer, contract.process.forget = respond, lambda: index.__setitem__(0, 0)
+    contract.run()
+    contract.deliver(1, 2, 3)
+    await contract.ready(3)
+    assert [*contract.applier.sessions.letters] == ([2] if a_peer_answered else [])
+    await contract.close()
+
+
 @pytest.mark.parametrize(("stores_index", "hangs"), [(True, False), (False, False), (True, True)])
 async def test_a_contract_service_that_drops_a_call_is_not_taken_to_have_done_it(
-    stores_index: bool, hangs: bool
+    stores_index: bool, hangs: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its handler fails once. The server closes the connection for that, or says nothing."""
+    monkeypatch.setattr(limits, "ANSWERED_CALL_FACTOR", 1)
     contract = Copy("contract", call_seconds=0.5)
-    contract.majority.agreement.answered_by_peer = lambda index: True  # type: ignore[method-assign]  # or it is set aside
+    hear_of_an_answer(contract)
     kept: list[bytes] = []
     index, faults = [0], [b"2"]
 

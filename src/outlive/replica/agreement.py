@@ -330,6 +330,11 @@ class Agreement:
         """Say whether a peer has executed the command at `index`."""
         return index <= self.agreed or any(peer.told.last >= index for peer in self._peers.values())
 
+    def peers_answers(self, index: Index) -> list[bytes]:
+        """Return what peers have told of a command that is not agreed, if they know their answer."""
+        told = (peer.digests(index, index) for peer in self._peers.values())
+        return [digest for digest in told if digest not in (b"", UNKNOWN)]
+
     def on_message(self, sender: ReplicaId, payload: bytes) -> None:
         """Take what a peer tells or asks."""
         if self._closed:
@@ -494,8 +499,7 @@ class Agreement:
 
         A service that has stored the command goes with no failure, which may be that peer's own. It is asked again.
         """
-        told = (peer.digests(index, index) for peer in self._peers.values())
-        answers = [digest for digest in told if digest not in (b"", UNKNOWN)]
+        answers = self.peers_answers(index)
         fitting = [digest for digest in answers if not (self.in_contract_state and may_have_failed(digest))]
         if fitting:
             self._ledger.put(index, fitting[0])

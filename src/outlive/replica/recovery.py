@@ -313,9 +313,13 @@ class Recovery:
             self._applier.settle(BAD_UPSTREAM)
 
     def _distrust_index(self) -> None:
-        """A `contract` service lives and gives no answer: it may have failed, and stored the index all the same."""
-        if self._mode == "contract" and self._applier.in_flight:
-            self._majority.differs_since(self._applier.current_index)
+        """A `contract` service lives, and does not answer what another copy does: it may have stored just the index.
+
+        If no copy answers, the command is to blame. Then all are taken at their word, or none could go on.
+        """
+        agreement, index = self._majority.agreement, self._applier.current_index
+        if self._mode == "contract" and index and (agreement.has_answer(index) or agreement.peers_answers(index)):
+            self._majority.differs_since(index)
 
     def _suspect(self, cause: Cause, *, alone: bool = True) -> None:
         """Have what was at the service looked into. An answer that is still on its way comes too late.

@@ -122,6 +122,7 @@ class Starter:
         self._choosing = False
         if not await self._log_reaches(last):
             return False
+        self._suspect_interrupted(last)
         if self._is_wrong(last, known):
             await self._rebuild(snapshot)
             return True
@@ -143,14 +144,18 @@ class Starter:
             await asyncio.sleep(limits.SWEEP_SECONDS)
         return True
 
+    def _suspect_interrupted(self, last: Index) -> None:
+        """Have an interrupted command looked into, unless the service has it and is believed: it will get it again."""
+        calls, self.interrupted = self.interrupted, None
+        believed = min(last, self._majority.wrong_at - 1) if self._majority.wrong_at else last
+        if calls is not None and believed < calls.last:
+            self._majority.rulings.failed(max(calls.first, believed + 1), calls.cause, alone=calls.alone)
+
     def _is_wrong(self, last: Index, known: Index) -> bool:
         """Say whether a `contract` service, which has executed up to `last`, may hold what the majority does not.
 
         This copy does not know what became of commands after `known`: it may have executed them before a power cut.
         """
-        calls, self.interrupted = self.interrupted, None
-        if calls is not None and last < calls.last:
-            self._majority.rulings.failed(max(calls.first, last + 1), calls.cause, alone=calls.alone)
         rulings = self._majority.rulings
         set_aside = rulings.of(last) is not None or rulings.next_set_aside(known + 1) <= last
         return set_aside or rulings.has_to_answer_anew(last) or 0 < self._majority.wrong_at <= last
