@@ -8,7 +8,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from tests.e2e.harness import Cluster, Clusters, PersistentClient, eventually
+from tests.e2e.harness import Client, Cluster, Clusters, PersistentClient, eventually
 from tests.ops.test_drill import NOTES, ROWS
 
 from outlive.replica.restore import UNCONFIRMED
@@ -96,6 +96,18 @@ def test_a_new_version_may_migrate_and_the_log_says_what_changed(clusters: Clust
     cluster = restarted(clusters, ROWS, "--state", "directory", then=("--requeue",))
     assert rows(cluster) == ["queued"] * 3
     assert UNCONFIRMED in cluster.log()
+
+
+def test_a_migration_does_not_hide_a_read_that_has_changed(clusters: Clusters) -> None:
+    cluster = clusters.start(NOTES, "--snapshot", "http")
+    for url in cluster.urls():
+        with Client(url) as client:
+            assert client.ask("GET", "/last").status == 200
+    write_and_stop(cluster)
+    cluster = clusters.start([*NOTES, "--forget"], "--snapshot", "http")
+    (line, *_) = (line for line in cluster.log().splitlines() if UNCONFIRMED in line)
+    assert "changes GET /last, its answer" in line
+    assert "changes /0/text" in line
 
 
 def test_a_copy_without_an_earlier_start_stays_away_until_the_place_is_ignored(clusters: Clusters) -> None:

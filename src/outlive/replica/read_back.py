@@ -49,10 +49,13 @@ class ReadBack(NamedTuple):
             return Doubt(f"its state can't be read back: {error}", certain=False)
         known = self.misread.against(snapshot.manifest.version)
         lacking = known is not None and known.version == snapshot.manifest.version
-        if report.result != "passed":
-            may_migrate = snapshot.manifest.version != self.version
-            return Doubt(report.why, report.difference is not None and not may_migrate, lacking)
-        if read := await asyncio.to_thread(self.samples.differing, snapshot):
+        if report.difference is not None and snapshot.manifest.version == self.version:
+            return Doubt(report.why, certain=True, lacking=lacking)
+        read = await asyncio.to_thread(self.samples.differing, snapshot)
+        if report.result != "passed":  # a field that was added looks harmless, and may stand for what is lost
+            why = f"{not_taken_back(read).why}; {report.why}" if read else report.why
+            return Doubt(why, certain=False, lacking=lacking)
+        if read:
             report = not_taken_back(read)
         report = self.review(report, snapshot)
         # Never certain: a read may only tell the date.

@@ -27,8 +27,11 @@ from outlive.types import Slot
 log = structlog.get_logger(room="replica")
 
 T = TypeVar("T")
-UNCONFIRMED = "the service may lack some of its snapshot, and there is no earlier start here"
-UNCONFIRMED_HINT = "check its data now, unless that is a migration; a deploy keeps the old log in DATA_DIR/before-N"
+UNCONFIRMED = "the service may lack some of its snapshot, and no earlier start here is known to suit it"
+UNCONFIRMED_HINT = (
+    "check its data now, unless that is a migration; if the last version's export left something out, run that version"
+    " once more (after a deploy, in DATA_DIR/before-N), and then this one with --keep-log"
+)
 TWO_VERSIONS_BACK = "the last version's snapshots have failed, and this one is of a version before that"
 
 
