@@ -134,20 +134,21 @@ async def test_a_contract_service_found_to_differ_while_it_was_away_does_not_ser
 
 
 def hear_of_an_answer(copy: Copy) -> None:
-    agreement = copy.majority.agreement
+    agreement, copy.recovery.can_be_emptied = copy.majority.agreement, lambda: True
     agreement.answered_by_peer = lambda index: True  # type: ignore[method-assign]  # there is no peer here
     agreement.peers_answers = lambda index: [AnswerDigest()(Outcome(200, b"", b"2"))]  # type: ignore[method-assign]
 
 
-@pytest.mark.parametrize("a_peer_answered", [True, False])
+@pytest.mark.parametrize(("a_peer_answered", "can_be_emptied"), [(True, True), (False, True), (True, False)])
 async def test_a_command_that_always_hangs_once_it_is_stored_holds_nothing_up(
-    a_peer_answered: bool, monkeypatch: pytest.MonkeyPatch
+    a_peer_answered: bool, can_be_emptied: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "ANSWERED_CALL_FACTOR", 1)
     monkeypatch.setattr(limits, "REST_SECONDS", 0.01)
     contract, index = Copy("contract", call_seconds=0.5), [0]
     if a_peer_answered:
         hear_of_an_answer(contract)
+    contract.recovery.can_be_emptied = lambda: can_be_emptied
 
     async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
         index[0] = int(request.fields.get("log-index", index[0]))
@@ -158,7 +159,7 @@ async def test_a_command_that_always_hangs_once_it_is_stored_holds_nothing_up(
     contract.run()
     contract.deliver(1, 2, 3)
     await contract.ready(3)
-    assert [*contract.applier.sessions.letters] == ([2] if a_peer_answered else [])
+    assert [*contract.applier.sessions.letters] == ([2] if a_peer_answered and can_be_emptied else [])
     await contract.close()
 
 

@@ -274,6 +274,8 @@ def copy(
     if kept is None and not order.base.slot:
         retire(Path(config.data_dir) / "snapshots")
     made = Copy(order, mesh, process, options, kept, world, observe)
+    if isinstance(process, ChildService):
+        made.recovery.can_be_emptied = place(config).uses_state_dir
     if config.state == "volatile" and isinstance(process, ChildService):
         process.watches_late_workers = True
         if made.checkpoints:

@@ -25,6 +25,7 @@ from outlive.ops import ports
 from outlive.ops.mounts import HOME
 from outlive.ops.procs import die_with_parent, give_way
 from outlive.replica.drill import Stage
+from outlive.replica.place import Place
 from outlive.replica.processes import signal_name
 from outlive.replica.stand_in import DrillReport
 from outlive.strict_toml import dump
@@ -61,7 +62,7 @@ def stage(config: SidecarConfig, name: str) -> Stage | None:
 def _obstacle(config: SidecarConfig) -> str:
     """A `contract` service may keep its state anywhere. A second copy must not start on the living one's files."""
     state_dir = config.app.state_dir
-    if config.state != "contract" or (state_dir is not None and any(Path(state_dir).glob("*"))):
+    if config.state != "contract" or (state_dir and Place(state_dir=Path(state_dir)).uses_state_dir()):
         return ""
     return "a service in state contract that keeps nothing in $OUTLIVE_STATE_DIR may share its state with a second copy"
 

@@ -42,6 +42,10 @@ class Place(NamedTuple):
                 "a service that still holds old state would differ from the other copies",
             ) from error
 
+    def uses_state_dir(self) -> bool:
+        """Say whether the service has put anything there. If not, its state may be where nobody here can empty it."""
+        return self.state_dir is not None and any(self.state_dir.glob("*"))
+
     def strays(self) -> list[str]:
         """Name the files and directories that the service changed in its working directory, caches left out."""
         if self.directory is None or self.template is None:

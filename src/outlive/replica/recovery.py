@@ -63,6 +63,8 @@ class Recovery:
         """Told that the service closes connections without an answer, so that each call needs its own."""
         self.is_passing: Callable[[], bool] = lambda: False
         """Whether the service has passed calls to answer."""
+        self.can_be_emptied: Callable[[], bool] = lambda: False
+        """Whether a `contract` service can begin anew without an operator."""
         self.why_rebuilt = ""
         """Why the service was last rebuilt; empty once it is ready again."""
         self._mode = mode
@@ -315,10 +317,12 @@ class Recovery:
     def _distrust_index(self) -> None:
         """A `contract` service lives, and does not answer what another copy does: it may have stored just the index.
 
-        If no copy answers, the command is to blame. Then all are taken at their word, or none could go on.
+        If no copy answers, the command is to blame. Then all are taken at their word, or none could go on. So is one
+        that can't be emptied: a stall of its disk would keep it out until an operator comes.
         """
         agreement, index = self._majority.agreement, self._applier.current_index
-        if self._mode == "contract" and index and (agreement.has_answer(index) or agreement.peers_answers(index)):
+        answered = index and (agreement.has_answer(index) or agreement.peers_answers(index))
+        if self._mode == "contract" and answered and self.can_be_emptied():
             self._majority.differs_since(index)
 
     def _suspect(self, cause: Cause, *, alone: bool = True) -> None:
