@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import signal
+import subprocess
 import sys
 import time
 import urllib.request
@@ -23,7 +24,10 @@ from outlive.ops.mounts import HOME
 from outlive.ops.project import Project
 from outlive.ops.rundir import ClusterInfo, RunDirectory
 from outlive.ops.supervisor import sidecar_configs
+from outlive.storage import Identity
+from outlive.storage.lmdb import LmdbStore
 from outlive.strict_toml import dump
+from outlive.types import ReplicaId
 
 
 def test_a_life_of_kills_pauses_and_a_drain(start: Callable[..., Running]) -> None:
@@ -71,6 +75,20 @@ def test_the_second_signal_stops_at_once(start: Callable[..., Running]) -> None:
     run.process.send_signal(signal.SIGINT)
     assert run.process.wait(5) in (0, 1)
     assert psutil.wait_procs(family, 5)[1] == []
+
+
+def test_a_run_changes_nothing_while_a_sidecar_of_the_last_one_drains(tmp_path: Path) -> None:
+    directory = RunDirectory(tmp_path)
+    cluster = directory.cluster(1, "sync", "paxos")
+    directory.remember(cluster)
+    data = directory.replica("r1") / "data"
+    store = LmdbStore(data, Identity(cluster.cluster, ReplicaId(1), 1, cluster.consensus))
+    command = [sys.executable, "-m", "outlive", "run", "--fresh", "--data-dir", str(tmp_path), "--", "true"]
+    refused = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
+    assert (refused.returncode, data.exists()) == (3, True)
+    assert "r1 of the last run has not ended yet" in refused.stderr
+    store.close()
+    directory.refuse_if_draining()
 
 
 def test_nothing_outlives_a_killed_supervisor(start: Callable[..., Running]) -> None:

@@ -39,7 +39,7 @@ from outlive.ops.version import (
 )
 from outlive.replica.difference import Difference
 from outlive.storage import Identity
-from outlive.storage.identity import claimed_epoch
+from outlive.storage.identity import claimed_epoch, is_in_use
 from outlive.storage.room import drop_ballast
 from outlive.types import ReplicaId
 
@@ -165,6 +165,14 @@ class RunDirectory:
                 way = {"directory": "--state directory", "files": "--files DIRECTORY"}.get(taken, f"--snapshot {taken}")
                 what = f"the state here was taken by driver {taken} - {self.path}"
                 raise Misuse(what, f"add {way}, as before; --fresh drops the state")
+
+    def refuse_if_draining(self) -> None:
+        """Raise IdentityRefused if a sidecar of a killed run is still there: a new run deletes files that it uses."""
+        for name in self.replica_names():
+            if is_in_use(self.replica(name) / "data"):
+                raise IdentityRefused(
+                    f"{name} of the last run has not ended yet - {self.path}", "try again in a moment"
+                )
 
     def refuse_if_half_rescued(self, cluster: ClusterInfo) -> None:
         """Raise IdentityRefused if a replica is a cluster of its own by now: both would serve at the shared front."""

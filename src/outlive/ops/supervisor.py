@@ -63,6 +63,7 @@ class Supervisor:
         """
         refuse_missing_program(run.command)
         directory.claim()
+        directory.refuse_if_draining()
         for name in directory.replica_names():  # a service may have outlived the last run, and would hold its port
             processes_of(directory.replica(name) / "data").kill()
         files = files_directory(run)  # a typo is refused before `fresh` drops anything

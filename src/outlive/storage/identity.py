@@ -184,6 +184,16 @@ def claimed_mode(directory: Path) -> Mode:
     return _claimed(directory).mode
 
 
+def is_in_use(directory: Path) -> bool:
+    """Say whether a process has claimed a directory. Writes nothing, so that it works on a full disk."""
+    try:
+        with (directory / LOCK_NAME).open("rb") as lock:
+            fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as error:
+        return isinstance(error, BlockingIOError)  # whoever claims it is told of any other
+    return False
+
+
 def _claimed(directory: Path) -> _Marker:
     marker = _read_marker(directory)
     if marker is None:
