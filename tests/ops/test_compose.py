@@ -87,6 +87,23 @@ async def test_a_neighbour_that_outlived_its_sidecar_is_not_taken_for_a_fresh_on
     assert closes == [False, True], "what was learnt of its connections is remembered"
 
 
+@pytest.mark.parametrize("command", [["app"], None])
+async def test_only_our_own_child_with_files_in_its_directory_can_be_emptied(
+    tmp_path: Path, command: list[str] | None
+) -> None:
+    app = AppConfig("127.0.0.1:3001", command=command, state_dir=str(tmp_path / "app"))
+    made = config(tmp_path, state="contract", app=app)
+    order, mesh = compose.ordering(made, None, on_broken=lambda error: None)
+    copy = compose.copy(made, order, mesh, compose.shares(made, 1 << 20), lambda seconds: None)
+    (tmp_path / "app").mkdir()
+    while_empty = copy.recovery.can_be_emptied()
+    (tmp_path / "app" / "notes.db").touch()
+    with_files = copy.recovery.can_be_emptied()
+    copy.majority.close()
+    await order.close()
+    assert (while_empty, with_files) == (False, command is not None)
+
+
 @pytest.mark.parametrize(("answers", "may_leave"), [("majority", 0), ("first", 1)])
 async def test_answers_are_compared_as_the_operator_says(
     tmp_path: Path, answers: Literal["majority", "first"], may_leave: int
