@@ -13,12 +13,11 @@ from tests.replica.parts import ALONE, WORLD, Echo, MemoryOrdering, batch_of, co
 from tests.replica.three import ONE, THREE, TWO, Three, digest_of
 
 from outlive import limits
-from outlive.durable import replace_file
 from outlive.ops.view import doubts
 from outlive.replica import kept_ledger, majority
-from outlive.replica.agreement import FAILS_AGAIN
 from outlive.replica.answers import NOISE, UNKNOWN
 from outlive.replica.apply import OUTCOME_FORGOTTEN
+from outlive.replica.exemptions import FAILS_AGAIN
 from outlive.replica.letters import letter
 from outlive.replica.majority import Majority, MajorityOptions, Trouble
 from outlive.replica.notes import Resume, SetAside
@@ -60,7 +59,7 @@ async def test_a_wrong_answer_of_an_earlier_life_is_remembered(tmp_path: Path) -
         three.answer(ONE, index)
         three.answer(TWO, index)
     await until(lambda: again.agreement.agreed == 2)
-    assert again.wrong_at == 2
+    assert again.wrong.at == 2
 
 
 def failed_at_most(tmp_path: Path) -> Three:
@@ -96,47 +95,11 @@ async def test_a_copy_whose_lone_failure_is_dropped_counts_as_wrong(
     options = MajorityOptions(noise=NOISE if rescued else ("Date",))
     ordering = MemoryOrdering(three.log)
     Majority(THREE, ordering, Nobody(), tmp_path / "r3", WORLD.now_ms, bytes, options).close()
-    assert three.start(THREE).wrong_at == wrong_at
-
-
-async def test_the_first_wrong_answer_counts(tmp_path: Path) -> None:
-    """A service that got no further than between two of them holds something else all the same."""
-    view = Three(tmp_path, 1).views[THREE]
-    view.differs_since(2)
-    view.differs_since(5)
-    assert view.wrong_at == 2
-
-
-async def test_that_a_copy_differs_is_kept_as_soon_as_the_disk_takes_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(limits, "REPROPOSE_SECONDS", 0.01)
-    three, full = Three(tmp_path, 2), [True]
-
-    def replace(path: Path, data: bytes) -> None:
-        if full:
-            full.pop()
-            raise OSError(errno.ENOSPC, "No space left on device")
-        replace_file(path, data)
-
-    monkeypatch.setattr(majority, "replace_file", replace)
-    three.views[THREE].differs_since(2)
-    await until(lambda: (tmp_path / "r3" / "wrong").read_bytes())
-    assert three.start(THREE).wrong_at == 2
+    assert three.start(THREE).wrong.at == wrong_at
 
 
 def no_room(*what: object) -> None:
     raise OSError(errno.ENOSPC, "No space left on device")
-
-
-async def test_a_full_disk_does_not_make_a_copy_forget_that_it_differs(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The same disk ends the sidecar before there is room again."""
-    three = Three(tmp_path, 2)
-    monkeypatch.setattr(majority, "replace_file", no_room)
-    three.views[THREE].differs_since(2)
-    assert three.start(THREE).wrong_at == majority.HALF_BUILT
 
 
 @pytest.mark.parametrize("full", [False, True])
@@ -148,7 +111,7 @@ async def test_a_refusal_of_a_service_that_keeps_its_state_is_on_disk_at_once(
     three.answer(THREE, 1)
     monkeypatch.setattr(kept_ledger, "fsync_path", no_room if full else synced.append)
     three.answer(THREE, 2, status=429)
-    assert (synced, three.views[THREE].wrong_at) == (([], 2) if full else ([tmp_path / "r3" / "ledger"], 0))
+    assert (synced, three.views[THREE].wrong.at) == (([], 2) if full else ([tmp_path / "r3" / "ledger"], 0))
 
 
 async def test_a_split_is_reported_by_those_far_ahead_of_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -302,7 +265,7 @@ async def test_a_copy_that_did_what_failed_at_the_others_knows_so_after_a_restar
     three = failed_at_most(tmp_path)
     await until(lambda: three.views[THREE].agreement.agreed == 2)
     three.answer(THREE, 1)
-    assert three.start(THREE, first_life=False).wrong_at == 1
+    assert three.start(THREE, first_life=False).wrong.at == 1
 
 
 async def test_a_command_is_not_left_out_because_it_failed_in_another_way_here(tmp_path: Path) -> None:
@@ -336,7 +299,7 @@ async def test_a_service_that_keeps_its_state_is_in_doubt_until_it_fails_a_faile
     late.before_sending(1)
     if status is not None:
         three.answer(THREE, 1, status=status)
-    assert three.start(THREE, first_life=False).wrong_at == wrong_at
+    assert three.start(THREE, first_life=False).wrong.at == wrong_at
 
 
 @pytest.mark.parametrize(
@@ -358,7 +321,7 @@ async def test_so_it_is_if_the_others_fail_while_it_may_have_the_command(
     await until(lambda: late.agreement.agreed == 1)
     if status is not None:
         three.answer(THREE, 1, status=status)
-    assert three.start(THREE, first_life=False).wrong_at == wrong_at
+    assert three.start(THREE, first_life=False).wrong.at == wrong_at
 
 
 @pytest.mark.parametrize("status", [500, 502])
@@ -370,7 +333,7 @@ async def test_an_answer_that_is_only_assumed_lifts_no_doubt(tmp_path: Path, sta
         three.answer(me, 1, status=status)
     await until(lambda: killed.agreement.agreed == 1)
     killed.record(1, command(1), OUTCOME_FORGOTTEN, UNKNOWN, more=False)
-    assert killed.wrong_at == 1
+    assert killed.wrong.at == 1
 
 
 def lose_answer(three: Three, me: ReplicaId) -> Majority:
@@ -393,7 +356,7 @@ async def test_a_copy_that_lost_its_answer_goes_with_a_success(tmp_path: Path) -
     killed = lose_answer(three, THREE)
     three.answer(ONE, 1, status=201)
     await until(lambda: killed.agreement.confirmed == 1)
-    assert (killed.wrong_at, three.troubles[THREE]) == (0, [])
+    assert (killed.wrong.at, three.troubles[THREE]) == (0, [])
 
 
 @pytest.mark.parametrize("status", [500, 502, 429])
@@ -406,7 +369,7 @@ async def test_a_copy_that_lost_its_answer_is_asked_again_before_a_failure_count
     killed = lose_answer(three, THREE)
     three.answer(ONE, 1, status=status)
     await until(lambda: three.troubles[THREE])
-    assert (killed.wrong_at, killed.agreement.agreed) == (1, 0)
+    assert (killed.wrong.at, killed.agreement.agreed) == (1, 0)
     rebuild(three, THREE)
     three.answer(THREE, 1, status=status if fails_too else 201)
     if not fails_too:

@@ -282,7 +282,7 @@ async def test_a_contract_service_that_can_not_be_emptied_serves_from_a_doubted_
 
     again = await next_life(contract, tmp_path)
     monkeypatch.setattr(again.restorer, "_read_back", doubt)
-    again.applier.majority.differs_since(12)
+    again.applier.majority.wrong.set(12)
     again.run()
     await again.ready(15)
     assert (again.keeper.kept, again.restorer.unconfirmed) == (bodies(1, 15), "it can't be read back")

@@ -94,7 +94,7 @@ async def test_a_service_that_becomes_contract_does_not_keep_the_files_of_before
     before.deliver(1)
     await before.ready(1)
     await before.close()
-    contract.majority.differs_since(before.majority.wrong_at)  # as it is read from the disk
+    contract.majority.wrong.set(before.majority.wrong.at)  # as it is read from the disk
     emptied = asyncio.Event()
     contract.tiny.answer, contract.process.forget = saves_its_index(contract), emptied.set
     contract.run()

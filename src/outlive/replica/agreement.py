@@ -9,7 +9,7 @@ only when the command is agreed and this copy gave the agreed answer: answers, r
 
 A command that failed with a 5xx at most copies may succeed in a replay. Such a copy is wrong, but it first executes on
 to the end of what is agreed, without telling anybody. That finds all such commands, and one rebuild leaves them out.
-The table "A copy that differs" in ARCHITECTURE.md has the cases.
+`exemptions` lists all exceptions of that kind, and the table "A copy that differs" in ARCHITECTURE.md has the cases.
 
 An agreed answer never changes, unless an operator has its command set aside. For two majorities share a copy, and no
 copy tells two answers: when it is rebuilt and executes the same commands again, it is held to what it told before, as
@@ -53,11 +53,11 @@ from outlive.replica.answers import (
     matching_count,
     may_have_failed,
     of_other_requests,
-    status_of,
     surely_failed,
     told_by_majority,
     without_fields,
 )
+from outlive.replica.exemptions import Exemptions
 from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.notes import FOR_EVER, Electorate
 from outlive.replica.outvoted import outvoted
@@ -65,9 +65,6 @@ from outlive.replica.peers import CODEC, Answers, AskAnswers, Peer, PeerChannel,
 from outlive.types import Index, ReplicaId
 
 log = structlog.get_logger(room="replica")
-
-LEFT_OUT = "a command that failed at most copies is left out here: what it changed before it failed is missing"
-FAILS_AGAIN = "a request fails here, and the other copies have forgotten whether it succeeded there"
 
 
 class ReadLog(Protocol):
@@ -126,6 +123,7 @@ class Agreement:
         """Returns the first command from there on that the log says not to execute."""
         self.in_contract_state = False
         """The service keeps its own state and repeats no answer, so each one is written before the next command."""
+        self.exemptions = Exemptions()
         self.agreed = ledger.agreed_at_start
         """Everything up to here has an answer that a majority gave."""
         self.executed: Index = 0
@@ -142,19 +140,8 @@ class Agreement:
         """Agreed digests up to `agreed`, this copy's own after that."""
         self.recalled = ledger.last
         """The last answer that this replica still knew of when it was started."""
-        self._excused: set[tuple[Index, Index, bool]] = set()
-        """From where to where nobody is held to what was agreed."""
-        self._left_out: dict[Index, bytes] = {}
-        """Commands that failed with that status, and that this copy would do now. They are not executed again, unless
-        the failure was its own, and the majority gives another answer."""
-        self._refused_once: set[Index] = set()
-        """Those that this copy has refused (4xx) instead. Once, that may be its own fault, so they are tried again."""
-        self._asked_again: set[Index] = set()
-        """Commands for which this copy was rebuilt once, since it may have failed them alone."""
         self._scanning: tuple[WrongAnswer, Index] | None = None
         """While a wrong copy executes on to find more to leave out: its first wrong answer, and where it stops."""
-        self.drill_skips: frozenset[Index] = frozenset()
-        """Commands that a drill does not execute: living copies may have left them out so."""
         self._differs_at: Index = 0
         """The first index at which the service, as it stands, is known to have answered otherwise; 0 if there is none.
         """
@@ -227,16 +214,8 @@ class Agreement:
         They have stored its index, and would remember a failure that they had heard of. So it may be this copy's alone.
         """
         forgotten = self._ledger.first <= index and self._ledger.get(index) == UNKNOWN
-        if not (self.in_contract_state and forgotten and any_server_error(digest)) or self._is_excused(index):
-            return False
-        if index in self._asked_again:
-            log.warning(FAILS_AGAIN, index=index, hint="see whether the copies are equal")
-            return False
-        self._asked_again.add(index)
-        return True
-
-    def _is_excused(self, index: Index) -> bool:
-        return any(first <= index <= last for first, last, _ in self._excused)
+        in_doubt = self.in_contract_state and forgotten and any_server_error(digest)
+        return in_doubt and self.exemptions.decide_to_ask_again(index)
 
     def disregard(self, index: Index) -> None:
         """Have this copy count as differing from `index` on, which is `executed` or the next: it is to be rebuilt."""
@@ -272,30 +251,18 @@ class Agreement:
 
     def said_503(self, index: Index) -> bool:
         """Say whether it is known that the answer to a command was 503, or a drill has it count so."""
-        return self._ledger.get(index) == SAID_503 or index in self.drill_skips
+        return self._ledger.get(index) == SAID_503 or index in self.exemptions.skipped
 
     def excuse(self, first: Index, last: Index, *, lost: bool) -> None:
-        """Hold nobody to the agreed answers from `first` to `last`, nor to those that are found to be agreed there.
-
-        Their status still counts, but for what is `lost` by an operator's word. And what failed is not made good: else
-        some copies would do so, and others not.
-        """
-        self._excused.add((first, last, lost))
+        """Hold nobody to the agreed answers from `first` to `last`, nor to those that are found to be agreed there."""
+        self.exemptions.excuse(first, last, lost=lost)
         first, last = max(first, self._ledger.first), min(last, self.agreed)
         if first <= last:
             self._ledger.put(first, excused(self._ledger.run(first, last), lost=lost))
 
-    @property
-    def excused_until(self) -> Index:
-        """The last command to whose agreed answer nobody is held; 0 if there is none."""
-        return max((last for _, last, _ in self._excused), default=0)
-
     def left_out(self, index: Index) -> bytes:
         """Return the agreed digest of a command that a replay has to leave out; nothing if it is to be executed."""
-        if index in self.drill_skips:
-            return SAID_503  # any failure will do: a drill compares states, not answers
-        answer = self._ledger.get(index)
-        return answer if self._left_out.get(index) == status_of(answer) else b""
+        return self.exemptions.left_out(index, self._ledger.get(index))
 
     def given(self, index: Index) -> bytes:
         """Return the answer that this copy stands by, to a command that is not agreed; nothing if it gave none."""
@@ -529,11 +496,7 @@ class Agreement:
         """Take the digests that follow as agreed, and hold all copies to them."""
         first = self.agreed + 1
         self.agreed += len(digests) // DIGEST_BYTES
-        for begin, end, lost in self._excused:
-            if begin <= self.agreed and end >= first:
-                begin, end = max(begin, first) - first, min(end, self.agreed) + 1 - first
-                begin, end = begin * DIGEST_BYTES, end * DIGEST_BYTES
-                digests = digests[:begin] + excused(digests[begin:end], lost=lost) + digests[end:]
+        digests = self.exemptions.binding(first, digests)
         own = self._ledger.run(first, self.agreed)
         if self.in_contract_state and (unheard := first_unheard_error(own, digests)) is not None:
             self.on_failed_elsewhere(first + unheard)
@@ -559,7 +522,7 @@ class Agreement:
         if self._differs_at and difference.at >= self._differs_at:
             return
         self._differs_at = difference.at
-        left_out = self._decide_to_leave_out(difference)
+        left_out = self.exemptions.decide_to_leave_out(*difference)
         if (left_out or is_made_good(difference.agreed, difference.ours)) and self.executed < self.agreed:
             self._scanning = difference, self.agreed
             self.on_wrong_past(difference.at)  # the sidecar may die before the rebuild
@@ -570,21 +533,10 @@ class Agreement:
         """See what else this copy does that had failed at most copies, so that one rebuild is enough for all of it."""
         if self._scanning is not None:
             difference, last = self._scanning
-            self._decide_to_leave_out(WrongAnswer(index, digest, self._ledger.get(index)))
+            self.exemptions.decide_to_leave_out(index, digest, self._ledger.get(index))
             if index >= last:
                 self._scanning = None
                 self.on_minority(difference)
-
-    def _decide_to_leave_out(self, difference: WrongAnswer) -> bool:
-        """Have replays leave out a command that was executed here, if it had failed at most copies; say if they do."""
-        index, ours, agreed = difference
-        dealt_with = surely_failed(agreed) and self._is_excused(index)
-        if is_made_good(agreed, ours) and surely_failed(ours) and index not in self._refused_once:
-            self._refused_once.add(index)
-        elif is_made_good(agreed, ours) or (dealt_with and not matching_count(agreed, ours)):
-            self._left_out[index] = status_of(agreed)
-            log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
-        return self._left_out.get(index) == status_of(agreed)
 
     def _skip(self, index: Index) -> None:
         """Take everything up to `index` as agreed, though it is not known what the answers were.

@@ -8,7 +8,7 @@ rebuilds a copy that differs.
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import functools
 import re
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -18,7 +18,6 @@ from typing import NamedTuple
 import structlog
 
 from outlive import limits
-from outlive.durable import fsync_path, replace_file
 from outlive.errors import StorageBroken
 from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement, WrongAnswer
@@ -42,13 +41,14 @@ from outlive.replica.peers import PeerChannel
 from outlive.replica.retrials import IN_A_REPLAY
 from outlive.replica.rulings import Rulings
 from outlive.replica.sessions import SessionTable, Verdict
+from outlive.replica.wrong_mark import WrongMark, mark_stopped
 from outlive.types import Command, Index, Membership, Outcome, ReplicaId, Slot
 
 log = structlog.get_logger(room="replica")
 
 DIRECTORY_NAME = "answers"
 """What a replica answered, and has to stand by, is there beside its log."""
-_LEDGER, _REPORTS, _WRONG = "ledger", "reports", "wrong"
+_LEDGER, _REPORTS = "ledger", "reports"
 
 
 class MajorityOptions(NamedTuple):
@@ -88,10 +88,6 @@ SET_ASIDE = "a command that was executed here is set aside"
 RETRIED = "all copies execute anew what followed, since they may differ"
 UNHEARD = "it may have stored a command that failed at other copies, and its own answer was lost"
 FORGOTTEN = "nobody can tell any more what the majority answered"
-
-
-HALF_BUILT: Index = -1
-"""In place of the first wrong command: the state is being exchanged, or is left by a run in another mode."""
 
 NOTED = Outcome(204, b"", b"")
 """What comes of a command that is for the replicas."""
@@ -139,10 +135,9 @@ class Majority:
         self.histories = Histories(me, lambda: self.ahead.electorate, self._settled, _parted)
         self._open: deque[Answered] = deque()
         """This copy's answers that are not agreed yet."""
-        self._wrong = directory / _WRONG
-        self._wrong_at = self._wrong_kept = _read_mark(self._wrong)
+        self.wrong = WrongMark(directory)
         self._marked_at: Index = 0
-        """The last command for which `wrong_at` was set until its answer is heard."""
+        """The last command for which `wrong` was set until its answer is heard."""
         self._may_hold: Index = FOR_EVER
         """The last command that a service which keeps its own state may have stored."""
         self._loop = asyncio.get_running_loop()
@@ -159,10 +154,10 @@ class Majority:
         self.had_time_to_load = False
         """The same, until this copy is ready: it got the longest pause. The next start may load again."""
         if ledger.dropped_failure:
-            self.differs_since(ledger.dropped_failure)
+            self.wrong.set(ledger.dropped_failure)
         self.agreement.on_minority = self._on_minority
         self.agreement.on_split = self._on_split
-        self.agreement.on_wrong_past = self.differs_since
+        self.agreement.on_wrong_past = self.wrong.set
         self.agreement.on_failed_elsewhere = self._on_failed_elsewhere
         self.agreement.next_set_aside = self.rulings.next_set_aside
         self.agreement.never_answers = self.rulings.never_answers
@@ -196,9 +191,9 @@ class Majority:
         """
         if not self.agreement.in_contract_state or index > self._may_hold:
             return
-        if not self._wrong_at:
+        if not self.wrong.at:
             self._marked_at = index
-        self.differs_since(index)
+        self.wrong.set(index)
         if index <= self.agreement.executed:  # its answer is lost
             self._begin_again(index, UNHEARD)
 
@@ -221,7 +216,7 @@ class Majority:
             self._maybe_lost.append((index, what))
             log.warning("a request that fails now may have succeeded before", what=what)
         self.agreement.record(index, answer, more=more)
-        if index == self._marked_at == self._wrong_at and answer != UNKNOWN and not self.agreement.differs:
+        if index == self._marked_at == self.wrong.at and answer != UNKNOWN and not self.agreement.differs:
             self.is_sound_until(index)  # no later command is at the service: `contract` allows no pipeline
         if self.agreement.in_contract_state and surely_failed(answer) and index > self.agreement.agreed:
             self._secure_failure(index)
@@ -232,7 +227,7 @@ class Majority:
         It may be the only copy that failed. After a power cut its last index would pass for proof that it has this one.
         """
         if not self.agreement.secure():
-            self.differs_since(index)
+            self.wrong.set(index)
 
     @property
     def may_be_lost(self) -> str:
@@ -277,7 +272,7 @@ class Majority:
         """Return the commands after which all copies have to be the same."""
         if self.rulings.halting:
             return range(0)
-        return range(self.agreement.excused_until + 1, self.agreement.confirmed + 1)
+        return range(self.agreement.exemptions.excused_until + 1, self.agreement.confirmed + 1)
 
     def _on_minority(self, difference: WrongAnswer) -> None:
         index, ours, agreed = difference
@@ -314,40 +309,10 @@ class Majority:
                 request, body, differing = changed.command.head, changed.command.body, changed.part
         self.rulings.disown(Unrepeatable(self._me, index, request, differing, undone, equal_until, body))
 
-    @property
-    def wrong_at(self) -> Index:
-        """The first command after which a service that keeps its own state held something else; 0 if there is none.
-
-        `differs_since` sets it, also in advance of a command that has failed at peers, and `HALF_BUILT` during a
-        rebuild. `is_sound_until` clears it: after a rebuild, or once the service is seen not to hold that command.
-        """
-        return self._wrong_at
-
-    def differs_since(self, index: Index) -> None:
-        """Remember that a service which keeps its own state may hold something else since this command."""
-        self._wrong_at = min(index, self._wrong_at or index)
-        self._keep_wrong()
-
     def is_sound_until(self, last: Index) -> None:
         """Take note that the service holds the commands up to `last`, and nothing else."""
-        self._wrong_at, self._may_hold = 0, last
-        self._keep_wrong()
-
-    def _keep_wrong(self) -> None:
-        """It has to outlive the sidecar, for nothing else tells: the service only says how far it got."""
-        if self._wrong_at == self._wrong_kept:
-            return
-        try:
-            replace_file(self._wrong, b"%d" % self._wrong_at)
-            self._wrong_kept = self._wrong_at
-        except OSError as error:
-            log.error("that this copy differs can't be kept", file=str(self._wrong), why=error.strerror)
-            self._loop.call_later(limits.REPROPOSE_SECONDS, self._keep_wrong)
-            if self._wrong_at:
-                with contextlib.suppress(OSError):  # an empty file needs no room, and a full disk may end the sidecar
-                    self._wrong.write_bytes(b"")
-                    self._wrong_kept = HALF_BUILT
-                    fsync_path(self._wrong)
+        self._may_hold = last
+        self.wrong.clear()
 
     def _on_split(self, index: Index) -> None:
         """Commit this copy to its answer, so that the log can tell that no majority has one."""
@@ -365,7 +330,7 @@ class Majority:
         # ledger no longer says so because it was excused.
         is_news = index <= agreement.recalled < self.ahead.known
         if agreement.in_contract_state and (is_news or agreement.has_answer(index)):
-            self.differs_since(index)  # an earlier life may have executed it, and such a service has kept that
+            self.wrong.set(index)  # an earlier life may have executed it, and such a service has kept that
         self._begin_again(index, SET_ASIDE)
 
     def _on_retrial(self, first: Index, last: Index) -> None:
@@ -389,21 +354,8 @@ def forget_lost_answers(chosen: Index, voted: Iterable[bytes], directory: Path, 
     execute what had failed, and give its ids to other requests. A `contract` service is rebuilt if a failure goes: its
     index would pass for proof that it has the command.
     """
-
-    def mark(index: Index) -> None:
-        replace_file(directory / _WRONG, b"%d" % min(index, _read_mark(directory / _WRONG) or index))
-
     (directory / _REPORTS).unlink(missing_ok=True)  # they were promises to replicas that are gone
-    cut_file(directory / _LEDGER, AnswerDigest(noise).kind, chosen, voted, mark)
-
-
-def _read_mark(file: Path) -> Index:
-    try:
-        return int(file.read_text())
-    except FileNotFoundError:
-        return 0
-    except ValueError:
-        return HALF_BUILT  # there was no room to say since when
+    cut_file(directory / _LEDGER, AnswerDigest(noise).kind, chosen, voted, functools.partial(mark_stopped, directory))
 
 
 def _parted(index: Index) -> StorageBroken:

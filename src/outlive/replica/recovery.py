@@ -161,7 +161,7 @@ class Recovery:
             await asyncio.sleep(limits.BACKOFF_SECONDS_MIN)
         while not self._troubles.empty():
             self._troubles.get_nowait()  # it was about the service that is gone
-        if self._mode == "contract" and self._majority.wrong_at:
+        if self._mode == "contract" and self._majority.wrong.at:
             return  # but such a service has brought its state along
         if self._majority.agreement.differs:
             return  # the log that was just read speaks against this start
@@ -323,7 +323,7 @@ class Recovery:
         agreement, index = self._majority.agreement, self._applier.current_index
         answered = index and (agreement.has_answer(index) or agreement.peers_answers(index))
         if self._mode == "contract" and answered and self.can_be_emptied():
-            self._majority.differs_since(index)
+            self._majority.wrong.set(index)
 
     def _suspect(self, cause: Cause, *, alone: bool = True) -> None:
         """Have what was at the service looked into. An answer that is still on its way comes too late.
@@ -353,7 +353,7 @@ class Recovery:
 
     def _on_difference(self, trouble: Trouble) -> None:
         if self._mode == "contract":
-            self._majority.differs_since(trouble.at)
+            self._majority.wrong.set(trouble.at)
         if self._troubles.empty():
             self._troubles.put_nowait(trouble)
 

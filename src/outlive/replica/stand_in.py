@@ -240,7 +240,7 @@ class StandIn:
         pool = Upstream(self._address, self._http, 1)
         options = MajorityOptions(wait=False, first_life=True)
         majority = Majority(ALONE, past, Nobody(), room / "answers", lambda: facts.time_ms, lambda: b"", options)
-        majority.agreement.drill_skips = left_out
+        majority.agreement.exemptions.skipped = left_out
         applier = Applier(past, lane, majority, self._depth, facts.membership)
         end = (until or start).index
         applier.due = lambda before, after: before.commands < end <= after.commands  # there it stands still, for good

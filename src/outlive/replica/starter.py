@@ -17,11 +17,11 @@ from outlive import limits
 from outlive.errors import Misbehaviour, Misuse
 from outlive.ordering import Ordering
 from outlive.replica.apply import Applier
-from outlive.replica.majority import HALF_BUILT
 from outlive.replica.notes import Cause
 from outlive.replica.restore import RestoreFailed, Restorer
 from outlive.replica.service import Service
 from outlive.replica.upstream import Answer, CallFailed, Fate, Upstream
+from outlive.replica.wrong_mark import HALF_BUILT
 from outlive.storage.snapshots import Snapshot
 from outlive.types import Index, Outcome
 
@@ -107,7 +107,7 @@ class Starter:
             raise Misuse(what, 'set snapshot.driver, or state = "directory", as before')
         snapshot = None if self._restorer is None else await self._restorer.newest()
         self.began_with = 0 if snapshot is None else snapshot.index
-        if self._mode == "contract" and self._majority.wrong_at != HALF_BUILT:
+        if self._mode == "contract" and self._majority.wrong.at != HALF_BUILT:
             last = await self.told_index()
             if last >= self.began_with and not self._majority.agreement.has_unagreed_until(self.began_with):
                 return await self._go_on(last, snapshot)
@@ -147,7 +147,7 @@ class Starter:
     def _suspect_interrupted(self, last: Index) -> None:
         """Have an interrupted command looked into, unless the service has it and is believed: it will get it again."""
         calls, self.interrupted = self.interrupted, None
-        believed = min(last, self._majority.wrong_at - 1) if self._majority.wrong_at else last
+        believed = min(last, self._majority.wrong.at - 1) if self._majority.wrong.at else last
         if calls is not None and believed < calls.last:
             self._majority.rulings.failed(max(calls.first, believed + 1), calls.cause, alone=calls.alone)
 
@@ -158,13 +158,13 @@ class Starter:
         """
         rulings = self._majority.rulings
         set_aside = rulings.of(last) is not None or rulings.next_set_aside(known + 1) <= last
-        return set_aside or rulings.has_to_answer_anew(last) or 0 < self._majority.wrong_at <= last
+        return set_aside or rulings.has_to_answer_anew(last) or 0 < self._majority.wrong.at <= last
 
     async def _rebuild(self, snapshot: Snapshot | None) -> None:
         """Start a service that holds nothing but the state of the snapshot, if there is one."""
         # If this is broken off, the index that a service tells means nothing. In other modes the mark stays: a later
         # run in `contract` would find this run's files with index 0, and execute every write a second time.
-        self._majority.differs_since(HALF_BUILT)
+        self._majority.wrong.set(HALF_BUILT)
         if snapshot is not None and self._restorer is not None:
             await self._start_with(snapshot, self._restorer)
         elif self._mode == "contract":

@@ -1,0 +1,98 @@
+"""Exceptions to the rule that a copy executes every command, and has to give the agreed answer.
+
+    a command is      when                                        then
+    excused           no majority can repeat its answer, or an    only its status counts, and not even that if the
+                      operator has accepted the difference        operator has accepted it as `lost`
+    left out          it failed at most copies, and this copy     this copy is rebuilt without it, and stands by the
+                      would do it now                             agreed failure
+    tried once more   it got a 5xx at most copies, and a 4xx      this copy is rebuilt with it, since that may be its
+                      here                                        own fault; the second time it is left out
+    asked again       it got a 5xx at this `contract` copy, and   this copy is rebuilt once; a second 5xx is believed
+                      most copies have forgotten their answers
+    skipped           the living copies may have left it out      the stand-in of a drill does the same
+
+Nothing here is on disk. What is excused stands in the log, and the rest is found again by a replay.
+"""
+
+from __future__ import annotations
+
+import structlog
+
+from outlive.replica.answers import (
+    DIGEST_BYTES,
+    SAID_503,
+    excused,
+    is_made_good,
+    matching_count,
+    status_of,
+    surely_failed,
+)
+from outlive.types import Index
+
+log = structlog.get_logger(room="replica")
+
+LEFT_OUT = "a command that failed at most copies is left out here: what it changed before it failed is missing"
+FAILS_AGAIN = "a request fails here, and the other copies have forgotten whether it succeeded there"
+
+
+class Exemptions:
+    """The commands for which one copy has an exception."""
+
+    def __init__(self) -> None:
+        self.skipped: frozenset[Index] = frozenset()
+        self._excused: set[tuple[Index, Index, bool]] = set()
+        """First and last command, and whether they are lost."""
+        self._left_out: dict[Index, bytes] = {}
+        """With the status of the failure. If that was this copy's own, the majority may still give another."""
+        self._tried_once_more: set[Index] = set()
+        self._asked_again: set[Index] = set()
+
+    def excuse(self, first: Index, last: Index, *, lost: bool) -> None:
+        """Hold nobody to the answers from `first` to `last`."""
+        self._excused.add((first, last, lost))
+
+    @property
+    def excused_until(self) -> Index:
+        """The last command that is excused; 0 if there is none."""
+        return max((last for _, last, _ in self._excused), default=0)
+
+    def binding(self, first: Index, digests: bytes) -> bytes:
+        """Return as much of the digests from `first` on as copies are still held to."""
+        last = first + len(digests) // DIGEST_BYTES - 1
+        for begin, end, lost in self._excused:
+            if begin <= last and end >= first:
+                start, stop = (max(begin, first) - first) * DIGEST_BYTES, (min(end, last) + 1 - first) * DIGEST_BYTES
+                digests = digests[:start] + excused(digests[start:stop], lost=lost) + digests[stop:]
+        return digests
+
+    def left_out(self, index: Index, agreed: bytes) -> bytes:
+        """Return the failure that stands for a command which is not to be executed; nothing if it is."""
+        if index in self.skipped:
+            return SAID_503  # any failure will do: a drill compares states, not answers
+        return agreed if self._left_out.get(index) == status_of(agreed) else b""
+
+    def decide_to_leave_out(self, index: Index, ours: bytes, agreed: bytes) -> bool:
+        """Have replays leave out a command that was executed here, if it had failed at most copies; say if they do.
+
+        A failure that is excused is never made good: else some copies would do so, and others not.
+        """
+        dealt_with = surely_failed(agreed) and self._is_excused(index)
+        if is_made_good(agreed, ours) and surely_failed(ours) and index not in self._tried_once_more:
+            self._tried_once_more.add(index)
+        elif is_made_good(agreed, ours) or (dealt_with and not matching_count(agreed, ours)):
+            self._left_out[index] = status_of(agreed)
+            log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
+        return self._left_out.get(index) == status_of(agreed)
+
+    def decide_to_ask_again(self, index: Index) -> bool:
+        """Say whether a copy is rebuilt for a 5xx that may be its alone: only once, and not if it is excused."""
+        if self._is_excused(index):
+            return False
+        if index in self._asked_again:
+            log.warning(FAILS_AGAIN, index=index, hint="see whether the copies are equal")
+            return False
+        self._asked_again.add(index)
+        return True
+
+    def _is_excused(self, index: Index) -> bool:
+        return any(first <= index <= last for first, last, _ in self._excused)

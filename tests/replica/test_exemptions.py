@@ -1,0 +1,42 @@
+"""Each exception to the rule that a copy executes every command and gives the agreed answer."""
+
+from __future__ import annotations
+
+from tests.replica.three import digest_of
+
+from outlive.replica.answers import DIGEST_BYTES, matching_count
+from outlive.replica.exemptions import Exemptions
+from outlive.types import Outcome
+
+
+def answer(status: int, body: bytes = b"") -> bytes:
+    return digest_of(Outcome(status, b"", body))
+
+
+def test_only_the_status_counts_where_commands_are_excused() -> None:
+    exemptions = Exemptions()
+    exemptions.excuse(4, 5, lost=False)
+    binding = exemptions.binding(3, 4 * answer(200, b"monday"))
+    each = [binding[at : at + DIGEST_BYTES] for at in range(0, len(binding), DIGEST_BYTES)]
+    assert [matching_count(answer(200, b"tuesday"), one) for one in each] == [0, 1, 1, 0]
+    assert not any(matching_count(answer(404), one) for one in each)
+    assert exemptions.excused_until == 5
+
+
+def test_a_success_is_left_out_where_most_copies_failed() -> None:
+    exemptions = Exemptions()
+    assert exemptions.decide_to_leave_out(1, answer(200), answer(500))
+    assert exemptions.left_out(1, answer(500)) == answer(500)
+    assert not exemptions.left_out(1, answer(200))  # the failure turned out to be this copy's own
+    assert not exemptions.decide_to_leave_out(2, answer(500), answer(200))
+
+
+def test_a_refusal_is_tried_once_more_before_it_is_left_out() -> None:
+    exemptions = Exemptions()
+    assert [exemptions.decide_to_leave_out(1, answer(400), answer(500)) for _ in range(2)] == [False, True]
+
+
+def test_a_copy_is_asked_again_once_unless_the_command_is_excused() -> None:
+    exemptions = Exemptions()
+    exemptions.excuse(2, 2, lost=False)
+    assert [exemptions.decide_to_ask_again(index) for index in (1, 1, 2)] == [True, False, False]

@@ -1,0 +1,49 @@
+"""That a copy differs is remembered across restarts, whatever the disk does."""
+
+from __future__ import annotations
+
+import errno
+from pathlib import Path
+
+import pytest
+from tests.replica.parts import until
+
+from outlive import limits
+from outlive.durable import replace_file
+from outlive.replica import wrong_mark
+from outlive.replica.wrong_mark import HALF_BUILT, WrongMark, mark_stopped
+
+
+def no_room(*what: object) -> None:
+    raise OSError(errno.ENOSPC, "No space left on device")
+
+
+def test_the_first_wrong_answer_counts(tmp_path: Path) -> None:
+    """A service that got no further than between two of them holds something else all the same."""
+    mark = WrongMark(tmp_path)
+    mark.set(2)
+    mark.set(5)
+    mark_stopped(tmp_path, 4)
+    assert mark.at == WrongMark(tmp_path).at == 2
+
+
+def test_a_mark_that_was_cleared_does_not_come_back(tmp_path: Path) -> None:
+    mark_stopped(tmp_path, 4)
+    WrongMark(tmp_path).clear()
+    assert WrongMark(tmp_path).at == 0
+
+
+async def test_it_is_kept_as_soon_as_the_disk_takes_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "REPROPOSE_SECONDS", 0.01)
+    monkeypatch.setattr(wrong_mark, "replace_file", no_room)
+    WrongMark(tmp_path).set(2)
+    monkeypatch.setattr(wrong_mark, "replace_file", replace_file)
+    await until(lambda: (tmp_path / "wrong").read_bytes())
+    assert WrongMark(tmp_path).at == 2
+
+
+async def test_a_full_disk_does_not_make_a_copy_forget_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The same disk ends the sidecar before there is room again."""
+    monkeypatch.setattr(wrong_mark, "replace_file", no_room)
+    WrongMark(tmp_path).set(2)
+    assert WrongMark(tmp_path).at == HALF_BUILT
