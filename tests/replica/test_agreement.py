@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 from tests.replica.crowd import RIGHT, Copy, Crowd, Network, answer
 
 from outlive import limits
-from outlive.errors import StorageBroken
+from outlive.errors import LogsDiffer, StorageBroken
 from outlive.replica import kept_ledger
 from outlive.replica.agreement import WrongAnswer
 from outlive.replica.answers import NOT_EXECUTED, SAID_503, UNKNOWN, to_request
@@ -450,6 +450,18 @@ def test_the_last_answer_before_a_crash_shows_another_log_too_and_its_replica_st
         crowd.pass_time(1)
     with pytest.raises(StorageBroken, match=r"another log .* \(delete .*outvoted to start it all the same"):
         one.restart()
+
+
+def test_a_replica_ends_if_its_log_lacks_a_request_that_a_peer_says_was_answered(crowd: Crowd) -> None:
+    """It heard of that answer before another request took the place, so the two ledgers are equal."""
+    one, two, three_ = three(crowd)
+    for copy in (one, two):
+        copy.give(*answers_to(b"one", 1))
+    crowd.pass_time()
+    with pytest.raises(LogsDiffer, match="lacks the request that a majority has answered as command 1"):
+        three_.give(*answers_to(b"two", 1))
+    with pytest.raises(LogsDiffer, match="to start it all the same"):
+        three_.restart()
 
 
 def test_two_replicas_with_different_logs_do_not_go_on_without_the_third(crowd: Crowd) -> None:

@@ -12,14 +12,14 @@ from hypothesis import strategies as st
 from structlog.testing import capture_logs
 from tests.replica.court import Court
 from tests.replica.crowd import Network
-from tests.replica.parts import command, until
+from tests.replica.parts import batch_of, command, until
 from tests.replica.three import ONE, THREE, TWO, Three
 
 from outlive import limits
-from outlive.errors import StorageBroken
+from outlive.errors import LogsDiffer, StorageBroken
 from outlive.replica.answers import NOISE, AnswerDigest
 from outlive.replica.letters import letter
-from outlive.replica.notes import Report, Resume, SetAside, Unrepeatable, note_of
+from outlive.replica.notes import Report, Resume, SetAside, Unrepeatable, note_command, note_of
 from outlive.replica.sessions import SessionTable
 from outlive.types import Index, Outcome, ReplicaId
 from outlive.wire import decode_batch
@@ -49,6 +49,18 @@ async def test_a_command_that_ends_every_service_is_tried_once_more_and_set_asid
     three.views[ONE].rulings.failed(1, "ended")
     await until(lambda: causes(three) == ["ended"] * 3)
     assert causes(three, 2) == [None] * 3
+
+
+async def test_a_replica_ends_if_reports_set_aside_what_it_knows_to_be_answered(three: Three) -> None:
+    """A disk was set back, and its replica says that it never answered. This copy may be the last with the write."""
+    for me in (ONE, TWO):
+        three.answer(me, 1)
+    await until(lambda: three.views[ONE].agreement.agreed == 1)
+    for me in (TWO, THREE):
+        three.log.append(batch_of(note_command(Report(1, me, b"", "ended", {}), b"%16d" % me, 0, 0)))
+    with pytest.raises(LogsDiffer, match="have set command 1 aside, though a majority had answered it"):
+        three.views[ONE].ahead.look()
+    assert (three.troubles[ONE], len([*three.home.glob("r1/*outvoted")])) == ([], 1)
 
 
 async def test_what_was_set_aside_is_no_news_at_the_next_start(three: Three) -> None:

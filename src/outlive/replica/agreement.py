@@ -233,6 +233,12 @@ class Agreement:
         """Say whether the ledger tells that a command was not executed."""
         return self._ledger.get(index) == NOT_EXECUTED
 
+    def refuse_if_answered(self, index: Index) -> None:
+        """Raise LogsDiffer if a majority has answered a command that reports set aside: one of them is untrue."""
+        if self.exemptions.excused_until < index <= self.agreed and self.has_answer(index):
+            what = f"most replicas have set command {index} aside, though a majority had answered it"
+            raise outvoted(self._ledger.outvoted, what)
+
     def has_unagreed_until(self, index: Index) -> bool:
         """Say whether this copy gave answers up to there that a start from a peer's snapshot would never compare."""
         return self.agreed < min(index, self._ledger.last)
@@ -519,6 +525,11 @@ class Agreement:
             self._ledger.forget(needless)
 
     def _found_wrong(self, difference: WrongAnswer) -> None:
+        """Have this copy rebuilt. Raises LogsDiffer if the agreed answer, as a peer told it, is to another request."""
+        if difference.at <= self.agreed and of_other_requests(difference.ours, difference.agreed):
+            self.on_wrong_past(difference.at)
+            what = f"this log lacks the request that a majority has answered as command {difference.at}"
+            raise outvoted(self._ledger.outvoted, what)
         if self._differs_at and difference.at >= self._differs_at:
             return
         self._differs_at = difference.at

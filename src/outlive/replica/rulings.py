@@ -9,7 +9,7 @@ one may have answered it. So copies commit themselves by *reports*, which are or
 Once the reports leave no answer that a majority could have given, the command is set aside: every copy passes it over,
 and one that has executed it is rebuilt without it. An answer leaves only when a majority gave it, any two majorities
 share a copy, and a report is on disk before it is proposed. So a command is answered or set aside, never both,
-unless an operator takes it back.
+unless an operator takes it back. Only a disk that was set back breaks that, and a replica that sees it ends.
 
 A copy reports only what it knows: after a power cut it may have answered commands and not know it. Where too few
 copies know, writes wait, and an operator decides.
@@ -392,6 +392,7 @@ class Rulings:
         reports = self._reports[index].values()
         if not electorates or self.of(index) is not None or any(_may_be_answered(one, reports) for one in electorates):
             return
+        self._agreement.refuse_if_answered(index)
         # An operator's note is answered too, by its retrial. If `index` is one, the copies have differed in that.
         if self.is_operator_set_aside(index):
             self._set_aside(Ruling(index, "differs", IN_A_REPLAY, self.retrials[index].first))
