@@ -52,6 +52,26 @@ def test_a_restore_that_forgets_loses_nothing(clusters: Clusters) -> None:
     assert "a start from a snapshot changes /0/text" in cluster.log()
 
 
+def test_state_that_no_export_holds_and_nobody_has_read_outlives_a_restart(clusters: Clusters) -> None:
+    """Only the cross-check finds it. A deploy would drop the log, which alone has it."""
+    options = ("--snapshot", "http")
+    cluster = clusters.start(NOTES, *options)
+    assert liked(cluster) == b'{"likes": 2}'
+    refused = Cluster([*NOTES, "--limit", "9999"], cluster.directory, *options)
+    clusters.started.append(refused)
+    assert refused.process.wait(60) == 3
+    assert "the snapshots leave state out: a start from a snapshot changes POST /like, its answer" in refused.log()
+    assert liked(clusters.start(NOTES, *options)) == b'{"likes": 4}'
+
+
+def liked(cluster: Cluster) -> bytes:
+    with PersistentClient(cluster.urls()) as client:
+        *_, answer = (client.write("/like", b"").body for _ in range(2))
+    cluster.settled()
+    assert cluster.stop() == 0
+    return answer
+
+
 def test_a_kill_just_after_a_snapshot_cuts_no_log(clusters: Clusters) -> None:
     """The disk hears that a slot is chosen only with the next one, so the snapshot seems to be ahead of the log."""
     command, options = [*NOTES, "--forget"], ("--snapshot", "http", "--snapshot-entries", "1")

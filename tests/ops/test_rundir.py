@@ -12,8 +12,11 @@ from tests.storage.spoiling import BALLOT, value
 
 from outlive.consensus.core import Persist
 from outlive.errors import IdentityRefused, Misuse, NetworkRefused, StorageBroken
-from outlive.ops.rundir import RunDirectory, RunInfo
+from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo
 from outlive.ops.version import Stopped, Version
+from outlive.replica.difference import Difference
+from outlive.replica.misread import Misread
+from outlive.replica.samples import ANSWER
 from outlive.storage import Identity
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
@@ -274,16 +277,48 @@ def test_a_run_keeps_to_its_way_to_replicate(before: str, now: str, hint: str, t
         directory.keep_to_files(directory.cluster(3, "sync", "paxos"), now)
 
 
+def with_a_snapshot(directory: RunDirectory, version: Version) -> ClusterInfo:
+    """Return a cluster of one, at which that version has taken a write and a last snapshot."""
+    cluster = directory.admit(directory.cluster(1, "sync", "raft"), version)
+    (replica,) = directory.stopped(cluster)
+    store = LmdbStore(*replica)
+    store.commit([Persist(1, BALLOT, [(1, value(1))], 1)])
+    store.close()
+    snapshots = SnapshotStore(replica.directory / "snapshots", cluster.cluster)
+    made(snapshots, 1, cluster=cluster.cluster, version=version.digest)
+    return cluster
+
+
+@pytest.mark.parametrize("mended", [False, True])
+def test_no_deploy_rests_on_a_snapshot_that_is_known_to_leave_state_out(tmp_path: Path, mended: bool) -> None:
+    """A mended version may have been killed before it took one of its own."""
+    directory, one, two = RunDirectory(tmp_path), Version(["one"], {}), Version(["two"], {})
+    cluster = with_a_snapshot(directory, one)
+    directory.stopped(cluster)[0].misread(one.digest, ()).learn(Misread(one.digest, Difference("GET /a", ANSWER, "")))
+    if mended:
+        cluster = directory.admit(cluster, Version(["mended"], {}), keep_log=True)
+    with pytest.raises(IdentityRefused, match=r"leave state out: .* changes GET /a, its answer .* --keep-log"):
+        directory.admit(cluster, two)
+    assert directory.admit(cluster, two, ignored=["GET /a"]).versions == [two]
+
+
+@pytest.mark.parametrize("keep_log", [False, True])
+def test_a_deploy_whose_restore_failed_is_undone_by_running_the_version_before(tmp_path: Path, keep_log: bool) -> None:
+    """Not while the log is there: going back would drop it, and the snapshot may be what is wrong."""
+    directory, one, two = RunDirectory(tmp_path), Version(["one"], {}), Version(["two"], {})
+    deployed = directory.admit(with_a_snapshot(directory, one), two, keep_log=keep_log)
+    failed = msgspec.structs.replace(deployed, snapshots_doubted=True)
+    for refused in (Version(["three"], {}), *([one] if keep_log else [])):
+        with pytest.raises(IdentityRefused, match="did not take its snapshots back"):
+            directory.admit(failed, refused)
+    assert directory.admit(failed, one, keep_log=keep_log).versions == [one]
+
+
 @pytest.mark.parametrize("keep_log", [False, True])
 def test_a_service_is_restored_if_another_version_has_run_since_the_snapshot(tmp_path: Path, keep_log: bool) -> None:
     """That one may have migrated it, and died before it was ready."""
     directory, one, two = RunDirectory(tmp_path), Version(["one"], {}), Version(["two"], {})
-    cluster = directory.admit(directory.cluster(1, "sync", "raft"), one)
-    data, own = directory.replica("r1") / "data", directory.replica("r1") / "app"
-    store = LmdbStore(data, Identity(cluster.cluster, ReplicaId(1), 1, cluster.consensus))
-    store.commit([Persist(1, BALLOT, [(1, value(1))], 1)])
-    store.close()
-    made(SnapshotStore(data / "snapshots", cluster.cluster), 1, cluster=cluster.cluster, version=one.digest)
+    cluster, own = with_a_snapshot(directory, one), directory.replica("r1") / "app"
     own.mkdir()
     cluster = directory.admit(cluster, two, contract=True)
     assert own.exists()

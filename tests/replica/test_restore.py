@@ -459,5 +459,6 @@ async def test_a_version_goes_back_past_the_last_one_only_for_what_that_lacks(tm
     if lacking:
         with pytest.raises(RestoreFailed):
             await restorer.confirm(new)
+    assert not restorer.failure  # or the next deploy would be refused, though this version may be mended
     await restorer.confirm(old if lacking else new)
     assert restorer.unconfirmed == (TWO_VERSIONS_BACK if lacking else "a read differs")

@@ -83,14 +83,17 @@ def founders(config: SidecarConfig) -> Membership:
     return founding({ReplicaId(number): config.peers[str(number)] for number in numbers})
 
 
+def identity(config: SidecarConfig) -> Identity:
+    """Whose log it is."""
+    return Identity(config.cluster, ReplicaId(config.replica), config.epoch, config.consensus)
+
+
 def ordering(
     config: SidecarConfig, certificates: Credentials | None, on_broken: Callable[[Broken], None]
 ) -> tuple[EmbeddedOrdering, Transport]:
     """Store, core, mesh and the driver around them. Raises Broken, or Misuse for an address or a certificate."""
     me, rng, directory = ReplicaId(config.replica), random.Random(), Path(config.data_dir)
-    store: LogStore = registry.resolve(registry.STORES, config.storage)(
-        directory, Identity(config.cluster, me, config.epoch, config.consensus)
-    )
+    store: LogStore = registry.resolve(registry.STORES, config.storage)(directory, identity(config))
     recovered = store.recover()
     core = registry.resolve(registry.CORES, config.consensus)(me, founders(config), rng, recovered)
     codec = MessageCodec(registry.resolve(registry.MESSAGES, config.consensus))

@@ -16,15 +16,13 @@ from outlive.config import SidecarConfig, load_sidecar
 from outlive.errors import Misuse, NetworkRefused, StorageBroken
 from outlive.ops import view
 from outlive.ops.changes import names
-from outlive.ops.compose import founders
+from outlive.ops.compose import founders, identity
 from outlive.ops.memberships import PAUSE_SECONDS, Cluster, Supervised, Unsupervised
 from outlive.ops.options import Admin, Color, DataDir, Format, Replica, Tls, known_name, run_directory, sidecar_listener
 from outlive.ops.version import Stopped
 from outlive.replica.majority import DIRECTORY_NAME, forget_lost_answers
-from outlive.storage import Identity
 from outlive.storage.rescue import Rescued
 from outlive.storage.rescue import rescue as rescue_directory
-from outlive.types import ReplicaId
 
 app = typer.Typer(no_args_is_help=True, help="Show and change who takes part in the running cluster.")
 
@@ -124,12 +122,11 @@ def rescue(
 
 
 def _rescue(config: SidecarConfig) -> Rescued:
-    identity = Identity(config.cluster, ReplicaId(config.replica), config.epoch, config.consensus)
     directory = Path(config.data_dir)
-    done = rescue_directory(directory, identity, founders(config), datetime.now(UTC))
+    done = rescue_directory(directory, identity(config), founders(config), datetime.now(UTC))
     if config.files is not None:
         return done
-    chosen, voted = Stopped(directory, identity._replace(epoch=done.epoch)).known()
+    chosen, voted = Stopped(directory, identity(config)._replace(epoch=done.epoch)).known()
     try:
         forget_lost_answers(chosen, voted, directory / DIRECTORY_NAME, config.ignored_fields)
     except OSError as error:

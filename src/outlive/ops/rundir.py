@@ -38,6 +38,7 @@ from outlive.ops.version import (
     unused,
 )
 from outlive.replica.difference import Difference
+from outlive.replica.stand_in import not_taken_back
 from outlive.storage import Identity
 from outlive.storage.identity import claimed_epoch, is_in_use
 from outlive.storage.room import drop_ballast
@@ -160,7 +161,7 @@ class RunDirectory:
 
         A deploy `drops_log`, so that the log can't stand in for the snapshots.
         """
-        for replica in self._stopped(cluster):
+        for replica in self.stopped(cluster):
             if taken := replica.needs_other_driver(driver, drops_log=drops_log):
                 way = {"directory": "--state directory", "files": "--files DIRECTORY"}.get(taken, f"--snapshot {taken}")
                 what = f"the state here was taken by driver {taken} - {self.path}"
@@ -176,7 +177,7 @@ class RunDirectory:
 
     def refuse_if_half_rescued(self, cluster: ClusterInfo) -> None:
         """Raise IdentityRefused if a replica is a cluster of its own by now: both would serve at the shared front."""
-        for data, identity in self._stopped(cluster):
+        for data, identity in self.stopped(cluster):
             if len(cluster.members) > 1 and _epoch(data) > identity.epoch:
                 name = data.parent.name
                 raise IdentityRefused(
@@ -202,7 +203,7 @@ class RunDirectory:
                 return ""
             if self.is_held():
                 return "is running"
-            more = max(replica.last_request() for replica in self._stopped(known)) > known.left_at
+            more = max(replica.last_request() for replica in self.stopped(known)) > known.left_at
         except (Broken, OSError) as error:
             return f"was run since the deploy, and can't be read ({getattr(error, 'what', error)})"
         return "has taken writes since the deploy" if more else ""
@@ -236,7 +237,10 @@ class RunDirectory:
         if cluster.versions[:1] == [version]:
             return cluster
         if cluster.versions and not keep_log:
-            self._refuse_if_at_stake(cluster, cluster.versions[0].change_to(version))
+            change = cluster.versions[0].change_to(version)
+            self._refuse_if_lacking(cluster, change, ignored)
+            self._refuse_if_doubted(cluster, change, version)
+            self._refuse_if_at_stake(cluster, change)
             self._refuse_if_unmigrated(cluster, version)
             self._close_log(cluster, ignored)
         elif cluster.versions and not cluster.files:
@@ -248,16 +252,36 @@ class RunDirectory:
         self.remember(cluster)
         return cluster
 
-    def _refuse_if_at_stake(self, cluster: ClusterInfo, change: str) -> None:
-        """Raise IdentityRefused unless good snapshots stand for all of the log."""
-        if cluster.snapshots_doubted:
+    def _refuse_if_lacking(self, cluster: ClusterInfo, change: str, ignored: Sequence[str]) -> None:
+        """Raise IdentityRefused if the version that took the newest snapshot is known to leave state out."""
+        replicas = self.stopped(cluster)
+        taken_by = self._earlier_version(cluster) or cluster.versions[0].digest
+        for found in filter(None, (replica.misread(taken_by, ignored).found for replica in replicas)):
+            raise IdentityRefused(
+                f"{change}, and the snapshots leave state out: {not_taken_back(found.read).why} - {self.path}",
+                "first mend only the export of that version, run it with --keep-log, and write once; it gets back what"
+                " the log still holds",
+            )
+
+    def _refuse_if_doubted(self, cluster: ClusterInfo, change: str, version: Version) -> None:
+        """Raise IdentityRefused if a restore has failed, unless that was in a deploy which this version undoes."""
+        if cluster.snapshots_doubted and not self._undoes_deploy(cluster, version):
             raise IdentityRefused(
                 f"{change}, and in the last run the service did not take its snapshots back - {self.path}",
-                "if this change mends that, and answers requests as the last version did, add --keep-log; to undo a"
-                " deploy and all writes since, give the newest before-N in there as --data-dir; `outlive logs` says"
-                " what failed",
+                "if this change mends that, and answers requests as the last version did, add --keep-log; if a flag"
+                " does, run the last version once with that; to undo a deploy and all writes since, give the newest"
+                " before-N in there as --data-dir; `outlive logs` says what failed",
             )
-        replicas = self._stopped(cluster)
+
+    def _undoes_deploy(self, cluster: ClusterInfo, version: Version) -> bool:
+        """Say whether this version took the snapshot at which all logs start, and nobody has taken one since."""
+        if self._earlier_version(cluster) != version.digest:
+            return False
+        return all(one.held() and one.held()[0].slot == one.log_start() for one in self.stopped(cluster))
+
+    def _refuse_if_at_stake(self, cluster: ClusterInfo, change: str) -> None:
+        """Raise IdentityRefused unless snapshots stand for all of the log."""
+        replicas = self.stopped(cluster)
         if requests := requests_at_stake(replicas):
             bare = [replica.directory.parent.name for replica in replicas if not replica.snapshot()]
             change += f", {' and '.join(bare)} has no sound snapshot" if 0 < len(bare) < len(replicas) else ""
@@ -285,13 +309,13 @@ class RunDirectory:
 
         That one may have migrated the state since, even if it never came up.
         """
-        newest = newest_snapshot(self._stopped(cluster))
+        newest = newest_snapshot(self.stopped(cluster))
         taken_by = newest.manifest.version if newest else ""
         return None if taken_by in ("", cluster.versions[0].digest) else taken_by
 
     def _keep_log(self, cluster: ClusterInfo, ignored: Sequence[str], *, contract: bool) -> None:
         """Have all copies of another version begin with the same state, as far as they agree on one."""
-        replicas = self._stopped(cluster)
+        replicas = self.stopped(cluster)
         if contract and self._earlier_version(cluster) is not None:
             self.kept = self._copy_logs(cluster, replicas)
             _move_own_state(replicas, self.kept)
@@ -299,7 +323,7 @@ class RunDirectory:
 
     def _close_log(self, cluster: ClusterInfo, ignored: Sequence[str]) -> None:
         """Leave only snapshots of what another version was asked; all as it was is kept beside them."""
-        replicas = self._stopped(cluster)
+        replicas = self.stopped(cluster)
         if all(replica.snapshot() for replica in replicas):
             self.kept = self._copy_logs(cluster, replicas)
             source, parted = most_alike(replicas, ignored)
@@ -311,7 +335,8 @@ class RunDirectory:
             for replica in replicas:
                 replica.drop_log()
 
-    def _stopped(self, cluster: ClusterInfo) -> list[Stopped]:
+    def stopped(self, cluster: ClusterInfo) -> list[Stopped]:
+        """The logs and snapshots of the members, while none of them runs."""
         return [
             Stopped(
                 self.replica(f"r{number}") / "data",

@@ -2,6 +2,7 @@
 
 Run as `python -m outlive.ops.stand_in HOME`. It finds there the settings of a stand-in, and in `work/` two snapshots
 and the log from the first on; it leaves a report. For a read-back it only compares a snapshot with what was given back.
+For a cross-check it finds all snapshots of a replica that does not run, and reads that one's log.
 """
 
 from __future__ import annotations
@@ -11,19 +12,24 @@ import os
 import re
 import signal
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
 
 from outlive import limits
 from outlive.config import SidecarConfig, load_sidecar
+from outlive.errors import LogTrimmed, OutliveError
 from outlive.ops import compose
+from outlive.ops.cross_check import NAME
 from outlive.ops.drill import REPORT, SETTINGS
 from outlive.ops.mounts import show_home
+from outlive.ops.version import Stopped
+from outlive.replica.cross_check import cross_check
 from outlive.replica.drill import WORK, copied_errors, copied_log
 from outlive.replica.read_back import GIVEN_BACK
 from outlive.replica.stand_in import DrillReport, StandIn, carry_out, not_taken_back
-from outlive.storage.snapshots import SnapshotStore
+from outlive.storage.snapshots import Snapshot, SnapshotStore
 
 PATIENCE = ("SERVICE_CALL_SECONDS_MAX", "CAPTURE_SECONDS_MAX", "STATE_SILENCE_SECONDS_MAX")
 """Who stands back behind others on a busy machine is slow, and nobody waits for it."""
@@ -31,7 +37,8 @@ PATIENCE = ("SERVICE_CALL_SECONDS_MAX", "CAPTURE_SECONDS_MAX", "STATE_SILENCE_SE
 
 def main(home: Path) -> None:
     """Carry out the drill in `home`."""
-    os.fsync = lambda fd: None  # nothing here has to survive, and the log of the living copy needs the disk
+    if home.name != NAME:  # a cross-check opens a replica's own log
+        os.fsync = lambda fd: None  # nothing here has to survive, and the log of the living copy needs the disk
     for patience in PATIENCE:
         setattr(limits, patience, limits.DRILL_SILENCE_SECONDS_MAX)
     config = load_sidecar(home / SETTINGS)
@@ -56,8 +63,25 @@ async def _carried_out(config: SidecarConfig, work: Path) -> DrillReport:
     if back := SnapshotStore(work / GIVEN_BACK, config.cluster).held:
         lost = stand_in.between(given[0], back[0])
         return not_taken_back(lost) if lost else DrillReport("passed")
+    if work.parent.name == NAME:
+        return await _cross_checked(stand_in, given, Stopped(work.parents[1], compose.identity(config)))
     end, start = given  # newest first
     return await carry_out(stand_in, start, end, copied_log(work), copied_errors(work))
+
+
+async def _cross_checked(stand_in: StandIn, given: Sequence[Snapshot], replica: Stopped) -> DrillReport:
+    """The log is read here and not by the run, since a damaged one may kill whoever reads it."""
+    end = given[0]
+    start = next((snapshot for snapshot in given if snapshot.index < end.index), None)
+    try:
+        log = replica.entries(start.slot if start else 0)
+    except LogTrimmed:
+        return DrillReport("passed")  # the log starts at this snapshot: there is nothing else to start from
+    except OutliveError as error:
+        return DrillReport("unclear", error.what)
+    if not log or log[-1].point < end.slot:
+        return DrillReport("unclear", "the log here ends before it")
+    return await cross_check(stand_in, start, end, log)
 
 
 def homes(work: Path) -> re.Pattern[bytes]:

@@ -31,6 +31,7 @@ from outlive.ops import client, layout, ports
 from outlive.ops.changes import Changes
 from outlive.ops.child import Child
 from outlive.ops.control import Control
+from outlive.ops.cross_check import check_snapshots
 from outlive.ops.layout import files_directory, refuse_missing_program
 from outlive.ops.mounts import HOME, OWN, may_mount
 from outlive.ops.ports import HOST, PortPlan, ReplicaPorts
@@ -111,10 +112,12 @@ class Supervisor:
                 note(f"{cluster.versions[0].change_to(version)}: {NOT_TAKEN}")
             return cluster
         keep_log |= bool(run.files)  # by files, nothing that was answered is executed again
+        ignored, contract = run.snapshot.ignore, run.state == "contract"
         if not run.files:
             driver = "directory" if run.state == "directory" else run.snapshot.driver
             directory.refuse_other_driver(cluster, driver, drops_log=not keep_log and cluster.versions[:1] != [version])
-        ignored, contract = run.snapshot.ignore, run.state == "contract"
+            if cluster.versions and driver != "none" and run.snapshot.drill:
+                check_snapshots(directory.stopped(cluster), cluster.versions[0].digest, ignored, note)
         cluster = directory.admit(cluster, version, keep_log=keep_log, ignored=ignored, contract=contract)
         if cluster.left_at is not None:
             note(f"this data was left at a deploy, and lacks later writes in {directory.path.parent}")

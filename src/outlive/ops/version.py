@@ -22,14 +22,17 @@ import msgspec
 from outlive.consensus.core import Persist
 from outlive.durable import empty_directory, fsync_path, remove_tree
 from outlive.errors import StorageBroken
+from outlive.ordering import Delivered
+from outlive.ordering.history import History
 from outlive.replica import misread
 from outlive.replica.difference import Difference, first_difference
+from outlive.replica.misread import KeptMisread
 from outlive.replica.place import Place
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME, claimed_mode
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import DIRECTORY_NAME, NEW, Snapshot, SnapshotStore
-from outlive.types import Batch, Index
+from outlive.types import Batch, Index, Slot
 from outlive.wire import decode_batch
 
 NAMES_MAX = 5
@@ -92,20 +95,44 @@ class Stopped(NamedTuple):
             return None
         return SnapshotStore(self.directory / DIRECTORY_NAME, self.identity.cluster).newest_sound()
 
+    def held(self) -> tuple[Snapshot, ...]:
+        """Return its snapshots, newest first, without reading their state."""
+        if not (self.directory / MARKER_NAME).exists():
+            return ()
+        return SnapshotStore(self.directory / DIRECTORY_NAME, self.identity.cluster).held
+
+    def misread(self, version: str, ignored: Sequence[str]) -> KeptMisread:
+        """Return what it knows against the snapshots of a version."""
+        return KeptMisread(self.directory / misread.FILE_NAME, version, ignored)
+
+    def entries(self, after: Slot) -> list[Delivered]:
+        """Return the log after a slot, with the last votes: the disk hears late that they are chosen.
+
+        Raises LogTrimmed if it starts later than that.
+        """
+        with self._store() as store:
+            recovered = store.recover()
+            history = History(store, recovered.base, recovered.chosen)
+            while vote := recovered.votes.get(history.last + 1):
+                history.append(history.last + 1, vote.batch, recovered.chosen)
+            log: list[Delivered] = []
+            while part := history.entries(log[-1].point if log else after):
+                log += part
+        return log
+
     def needs_other_driver(self, driver: str, *, drops_log: bool) -> str | None:
         """Return by which driver its state was taken, if that is another one and can't be done without.
 
         A copy begins with its newest snapshot; with driver "none" it does so with the log, if that stays whole.
         """
-        if not (self.directory / MARKER_NAME).exists():
-            return None
-        held = SnapshotStore(self.directory / DIRECTORY_NAME, self.identity.cluster).held
+        held = self.held()
         taken = held[0].manifest.driver if held else driver
-        return None if taken == driver or (driver == "none" and not (drops_log or self._is_trimmed())) else taken
+        return None if taken == driver or (driver == "none" and not (drops_log or self.log_start())) else taken
 
-    def _is_trimmed(self) -> bool:
+    def log_start(self) -> Slot:
+        """Return the slot up to which its log is cut."""
         with self._store() as store:
-            return store.recover().base.slot > 0
+            return store.recover().base.slot
 
     def take_snapshot_of(self, other: Stopped) -> None:
         """Begin with what the other one holds: copies that had parted would stay so, with no log to tell.

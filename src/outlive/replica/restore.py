@@ -32,6 +32,7 @@ UNCONFIRMED_HINT = (
     "check its data now, unless that is a migration; if the last version's export left something out, run that version"
     " once more (after a deploy, in DATA_DIR/before-N), and then this one with --keep-log"
 )
+OLD_VERSION_LACKS = "the version that took this snapshot left state out, so an earlier start is tried"
 TWO_VERSIONS_BACK = "the last version's snapshots have failed, and this one is of a version before that"
 
 
@@ -136,11 +137,14 @@ class Restorer:
 
     async def confirm(self, snapshot: Snapshot) -> None:
         """Raise RestoreFailed if the running service lacks some of the snapshot; or may, and can start earlier."""
+        taken_by = snapshot.manifest.version
         doubt = None if self._read_back is None else await self._read_back(snapshot)
         if doubt is not None and (doubt.certain or self._can_start_before(snapshot, doubt)):
+            if doubt.lacking and taken_by != self.version:  # no failure of this version, which may have mended that
+                self._pass_over(snapshot)
+                raise RestoreFailed(f"{OLD_VERSION_LACKS}: {doubt.why}")
             self._give_up(snapshot, doubt.why)
             raise RestoreFailed(doubt.why)
-        taken_by = snapshot.manifest.version
         skips_a_version = taken_by != self.version and self._failed_versions - {self.version, taken_by}
         self.unconfirmed = doubt.why if doubt else TWO_VERSIONS_BACK if skips_a_version else ""
         if self.unconfirmed:
@@ -159,6 +163,9 @@ class Restorer:
 
     def _give_up(self, snapshot: Snapshot, why: str) -> None:
         self._failure, self._failed_at = why, max(self._failed_at, snapshot.slot)
+        self._pass_over(snapshot)
+
+    def _pass_over(self, snapshot: Snapshot) -> None:
         self._failed_versions.add(snapshot.manifest.version)
         self._store.doubt(snapshot)
 

@@ -16,6 +16,7 @@ import re
 import socket
 import time
 from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
 
 from outlive import limits
 from outlive.addresses import split_address
@@ -31,6 +32,13 @@ _TURNED_AWAY = (302, 303, 307, 401, 403, 429)
 _NOT_UP = (0, 502, 503, 504)
 _ENCODINGS = re.compile(rb"^accept-encoding:.*\n", re.IGNORECASE | re.MULTILINE)
 """Left out, since gzip writes the time into what it packs."""
+
+
+class Probed(NamedTuple):
+    """The answer to a read, by a digest in which the order of keys does not count."""
+
+    status: int
+    digest: bytes
 
 
 class Samples:
@@ -87,13 +95,23 @@ class Samples:
             status, digest = self._ask(read_bytes(head, snapshot.index, b""), limits.STATE_SILENCE_SECONDS_MAX)
             if status not in _TURNED_AWAY and (status, digest) != (200, expected):
                 reordered = status == 200 and digest[HASH_BYTES:] == expected[HASH_BYTES:]
-                place = _place(head, KEY_ORDER if reordered else NO_ANSWER if status in _NOT_UP else ANSWER)
+                place = place_of(head, KEY_ORDER if reordered else NO_ANSWER if status in _NOT_UP else ANSWER)
                 if not self._is_ignored(place):
                     return place
         return None
 
+    def probe(self, head: bytes, index: Index) -> Probed | None:
+        """Return the answer to a read, if the service gives the same each time and it tells of its state. Blocks."""
+        if not self._may_ask(head):
+            return None
+        status, digest = first = self._ask(request := read_bytes(head, index, b""), limits.SAMPLE_SECONDS_MAX)
+        if status in _TURNED_AWAY + _NOT_UP:
+            return None
+        steady = status != 200 or all(self._ask(request, limits.SAMPLE_SECONDS_MAX) == first for _ in range(2))
+        return Probed(status, digest[HASH_BYTES:] if status == 200 else b"") if steady else None
+
     def _may_ask(self, head: bytes) -> bool:
-        return self._is_read(head.split(b" ", 2)[1]) and not self._is_ignored(_place(head))
+        return self._is_read(head.split(b" ", 2)[1]) and not self._is_ignored(place_of(head))
 
     def _is_ignored(self, place: Difference) -> bool:
         return any(map(place.is_within, self._ignored))
@@ -132,7 +150,7 @@ def _digest(body: bytes) -> bytes:
     return chunk_hash(body) + chunk_hash(in_order)
 
 
-def _place(head: bytes, at: str = ANSWER) -> Difference:
+def place_of(head: bytes, at: str = ANSWER) -> Difference:
     """Name a read without its query, which may hold a secret."""
     target = head.partition(b" HTTP/")[0].partition(b"?")[0]
     return Difference(target.decode(errors="replace"), at, MISSING_STATE)

@@ -23,7 +23,7 @@ import itertools
 import os
 import re
 import shlex
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Literal, NamedTuple
 
@@ -42,13 +42,13 @@ from outlive.replica.letters import request_line
 from outlive.replica.majority import Majority, MajorityOptions
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import Restorer
-from outlive.replica.samples import ANSWER, MISSING_STATE, NO_ANSWER, Samples
+from outlive.replica.samples import ANSWER, MISSING_STATE, NO_ANSWER, Probed, Samples
 from outlive.replica.service import Service
 from outlive.replica.sessions import SessionTable
 from outlive.replica.starter import Starter, StateMode
 from outlive.replica.upstream import Upstream
-from outlive.storage.snapshots import Snapshot, SnapshotStore
-from outlive.types import Base, Batch, Index, Membership, Outcome, ReplicaId, Slot
+from outlive.storage.snapshots import Facts, Snapshot, SnapshotStore
+from outlive.types import NO_BASE, Base, Batch, Index, Membership, Outcome, ReplicaId, Slot
 from outlive.wire import decode_batch
 
 ALONE = ReplicaId(0)
@@ -81,6 +81,8 @@ class Replay(NamedTuple):
     """Commands that it was not given."""
     told_index: Index | None
     """How far a `contract` service says it got."""
+    probed: Sequence[Probed | None]
+    """Its answers to the probes, which it got last of all."""
 
 
 ReplayWithout = Callable[[frozenset[Index]], Awaitable[Replay]]
@@ -114,9 +116,11 @@ class Past:
         return list(self._log[begin : begin + limits.DELIVERY_SLOTS_MAX])
 
     def base_at(self, point: Slot) -> Base:
-        """Return the base, the only place that there is a snapshot of."""
-        assert point == self.base.slot
-        return self.base
+        """Return the place where a slot ends."""
+        if point == self.base.slot:
+            return self.base
+        entry = self._log[point - self.base.slot - 1]
+        return Base(point, entry.first_index + entry.batch.size - 1, self.base.ballot)
 
     def trim(self, base: Base) -> None:
         """Keep everything."""
@@ -219,21 +223,28 @@ class StandIn:
 
     async def carry_on(
         self,
-        start: Snapshot,
+        start: Snapshot | None,
         log: Sequence[Delivered] = (),
         until: Snapshot | None = None,
         left_out: frozenset[Index] = frozenset(),
+        *,
+        restarts: Sequence[Index] = (),
+        probes: Sequence[bytes] = (),
     ) -> Replay:
-        """Begin with a snapshot, and execute `log` from there up to `until`.
+        """Begin with a snapshot, or empty, and execute `log` from there up to `until`.
 
-        Commands in `left_out` are not executed; what comes later in the log may set aside a command before.
+        Commands in `left_out` are not executed; what comes later in the log may set aside a command before. At each of
+        the `restarts`, where batches end, the service is started anew from its export. `probes` are heads of reads.
         Raises OutliveError if it does not get there.
         """
-        room = self.room()
-        store = SnapshotStore(room, start.manifest.cluster)
-        os.link(start.path, room / "start")
-        store.adopt(Snapshot(room / "start", start.data))
-        facts = start.manifest.facts
+        room, last = self.room(), until or start
+        assert last is not None
+        store, facts = SnapshotStore(room, last.manifest.cluster), (start or last).manifest.facts
+        if start is None:
+            facts = msgspec.structs.replace(facts, base=NO_BASE, membership=facts.membership.origin, time_ms=0)
+        else:
+            os.link(start.path, room / "start")
+            store.adopt(Snapshot(room / "start", start.data))
         past = Past(facts.base, facts.membership, log)
         # Calls get far more time than `call_seconds`: `ops/stand_in.py` raises the limit for this whole process.
         lane = Upstream(self._address, self._http, 1, depth=self._depth)
@@ -242,8 +253,9 @@ class StandIn:
         majority = Majority(ALONE, past, Nobody(), room / "answers", lambda: facts.time_ms, lambda: b"", options)
         majority.agreement.exemptions.skipped = left_out
         applier = Applier(past, lane, majority, self._depth, facts.membership)
-        end = (until or start).index
-        applier.due = lambda before, after: before.commands < end <= after.commands  # there it stands still, for good
+        end = last.index
+        # There it stands still, for good.
+        applier.due = lambda before, after: any(before.commands < stop <= after.commands for stop in (*restarts, end))
         applier.on_quiet = lambda stretch: None
         failures: dict[Index, Outcome] = {}
         applier.on_applied = functools.partial(_keep_failure, failures)
@@ -253,15 +265,27 @@ class StandIn:
         recovery.starter.may_share_state = self._mode == "contract"
         running = asyncio.create_task(recovery.run())
         try:
+            for stop in restarts:
+                await self._arrival(stop, applier, restorer, running)
+                await self._restart(store, applier, recovery.starter, last)
             await self._arrival(end, applier, restorer, running)
-            state = await asyncio.to_thread(take_state, self._driver, store, start)
-            misread = await asyncio.to_thread(self._samples.differing, until or start)
+            state = await asyncio.to_thread(take_state, self._driver, store, start or last)
+            misread = await asyncio.to_thread(self._samples.differing, last)
             told = await _told_index(recovery.starter) if self._mode == "contract" else None
-            return Replay(state, failures | applier.sessions.outcomes(), misread, left_out, told)
+            probed = [await asyncio.to_thread(self._samples.probe, head, end) for head in probes]
+            return Replay(state, failures | applier.sessions.outcomes(), misread, left_out, told, probed)
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
             await asyncio.gather(lane.close(), pool.close())
+
+    async def _restart(self, store: SnapshotStore, applier: Applier, starter: Starter, like: Snapshot) -> None:
+        """Take a snapshot where the service stands, and return once that service is given up."""
+        stretch = applier.stretch
+        await asyncio.to_thread(take_state, self._driver, store, like, applier.facts(), applier.sessions.dump())
+        starter.begin_again()
+        while applier.stretch == stretch:
+            await asyncio.sleep(limits.TICK_SECONDS)
 
     async def _arrival(self, end: Index, applier: Applier, restorer: Restorer, running: asyncio.Task[None]) -> None:
         """Return once all up to `end` is executed; raise what stands in the way."""
@@ -280,12 +304,21 @@ class StandIn:
             await asyncio.sleep(limits.TICK_SECONDS)
 
 
-def take_state(driver: StateDriver, store: SnapshotStore, like: Snapshot) -> Snapshot:
-    """Return the service's present state, as a snapshot that can be compared with `like`."""
+def take_state(
+    driver: StateDriver, store: SnapshotStore, like: Snapshot, facts: Facts | None = None, table: Iterable[bytes] = ()
+) -> Snapshot:
+    """Return the service's present state, as a snapshot that can be compared with `like`.
+
+    To go on from it takes the `facts` of its place, and the `table` of sessions.
+    """
     writer = store.writer()
     try:
         driver.capture(writer)
-        return writer.commit(msgspec.structs.replace(like.manifest, service=writer.end_part(), sessions=(), samples=()))
+        service = writer.end_part()
+        for one in table:
+            writer.write(one)
+        parts = {"service": service, "sessions": writer.end_part(), "facts": facts or like.manifest.facts}
+        return writer.commit(msgspec.structs.replace(like.manifest, samples=(), **parts))
     except BaseException:
         writer.abandon()
         raise

@@ -1,0 +1,80 @@
+"""Before a run goes on from the snapshots of the last one, the version that took them is cross-checked.
+
+This is the last moment at which that version can be run: its settings and its copy of the project are still there. What
+is found is left for the sidecars as a wrong sample read. Then they start from the log, and a deploy is refused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import msgspec
+
+from outlive.config import SidecarConfig, load_sidecar
+from outlive.durable import remove_tree
+from outlive.errors import Misuse, OutliveError
+from outlive.ops import drill
+from outlive.ops.version import Stopped
+from outlive.replica.drill import WORK
+from outlive.replica.misread import Misread
+from outlive.replica.stand_in import DrillReport
+
+NAME = "cross-check"
+"""Of the stand-in, and of its directory beside the log."""
+SECONDS_MAX = 30.0
+"""The start of a run waits so long for the check, and then goes on with a warning."""
+
+
+def check_snapshots(
+    replicas: Sequence[Stopped], version: str, ignored: Sequence[str], note: Callable[[str], None]
+) -> None:
+    """Cross-check the `version` that ran last, unless it has taken no snapshot or is known to leave state out."""
+    takers = [one for one in replicas if one.held() and one.held()[0].manifest.version == version]
+    if not takers or any(one.misread(version, ignored).found for one in replicas):
+        return
+    replica = max(takers, key=lambda one: one.held()[0].slot)
+    try:
+        if (config := _last_config(replica, ignored)) is None:
+            return
+        note("checking the last snapshot against the log")
+        report = asyncio.run(_perform(replica, config))
+    except TimeoutError:
+        report = DrillReport("unclear", f"that takes more than {SECONDS_MAX:.0f} s")
+    except (OutliveError, OSError) as error:
+        report = DrillReport("unclear", str(error))
+    if report.difference is not None:
+        note(f"warning: the snapshots leave state out: {report.why}")
+        for one in replicas:
+            one.misread(version, ignored).learn(Misread(version, report.difference))
+    elif report.result != "passed":
+        note(f"warning: the last snapshot could not be checked against the log: {report.why}")
+
+
+def _last_config(replica: Stopped, ignored: Sequence[str]) -> SidecarConfig | None:
+    """Return the settings that the replica last ran with; None if they allow no cross-check. Raises Misuse.
+
+    A `contract` service goes on from its own state. A `before-N` has no settings until it is run.
+    """
+    file = replica.directory.with_name("sidecar.toml")
+    config = load_sidecar(file) if file.exists() else None
+    if config is None or config.state == "contract" or drill.why_not(config):
+        return None
+    if Path(config.data_dir).resolve() != replica.directory.resolve():
+        raise Misuse(f"the last run was in another directory, which its settings lead to - {file}")
+    return msgspec.structs.replace(config, snapshot=msgspec.structs.replace(config.snapshot, ignore=[*ignored]))
+
+
+async def _perform(replica: Stopped, config: SidecarConfig) -> DrillReport:
+    home = replica.directory / NAME
+    try:
+        remove_tree(home)
+        (home / WORK).mkdir(parents=True)
+        for snapshot in replica.held():
+            os.link(snapshot.path, home / WORK / snapshot.path.name)
+        async with asyncio.timeout(SECONDS_MAX):
+            return await drill.perform(config, home)
+    finally:
+        remove_tree(home)

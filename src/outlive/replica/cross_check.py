@@ -1,0 +1,120 @@
+"""The cross-check: a service that is restarted from its export has to behave as one that never was.
+
+A drill takes two snapshots, and a service with few writes may not have them for months. Yet each restart and each
+deploy rests on its export. Sample reads only show what clients have read lately.
+
+So two stand-ins execute the same log, and one is restarted from its export on the way and at the end. A counter that
+the export forgets shows in the answer to the next write. Data that it forgets shows when both are *probed*: by a GET of
+the paths that were written to. No living copy is asked so, for some handlers take any method for a write.
+
+No write is made up, or sent twice. The service could pass it on to the world outside.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from outlive.errors import OutliveError
+from outlive.ordering import Delivered
+from outlive.replica.difference import Difference
+from outlive.replica.samples import place_of
+from outlive.replica.sessions import SessionTable
+from outlive.replica.stand_in import DrillReport, StandIn, not_taken_back
+from outlive.storage.snapshots import Snapshot
+from outlive.types import Command, Index
+from outlive.wire import decode_batch
+
+KINDS_MAX = 32
+"""Of writes whose paths are probed."""
+PARENTS_MAX = 3
+"""So many paths above each are probed, too."""
+RESTARTS_MAX = 2
+"""On the way. Each adds a start of the service to the start of a run."""
+_OF_THE_BODY = re.compile(rb"^content-[\w-]+:.*\n", re.IGNORECASE | re.MULTILINE)
+_AN_ID = re.compile(rb"/[^/]*\d[^/]*")
+
+
+class Kind(NamedTuple):
+    """Writes that have succeeded, with the same method and the same path but for its ids."""
+
+    last: Command
+    first_batch: Index
+    last_batch: Index
+    """The indices after which the batches of the first and the last one begin."""
+
+
+async def cross_check(
+    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered]
+) -> DrillReport:
+    """Check the export of a service that executes `log` from `start`, or from the beginning, up to `end`."""
+    try:
+        kinds = kinds_of_writes(end, log)
+        await asyncio.to_thread(stand_in.find_nothing)
+        first = await _differing(stand_in, start, end, log, kinds) if kinds else {}
+        # An answer that tells the time differs too, but not in the same way twice.
+        second = await _differing(stand_in, start, end, log, kinds) if first else {}
+    except (OutliveError, OSError) as error:
+        return DrillReport("unclear", str(error))
+    lost = next((place for answers, place in first.items() if answers in second), None)
+    return not_taken_back(lost) if lost else DrillReport("passed")
+
+
+async def _differing(
+    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered], kinds: Sequence[Kind]
+) -> dict[object, Difference]:
+    """Return the requests that a restart changes, each by what was answered without it and with it."""
+    probes = probes_for(kinds)
+    straight = await stand_in.carry_on(start, log, end, probes=probes)
+    restarted = await stand_in.carry_on(start, log, end, probes=probes, restarts=[*restarts_for(kinds), end.index])
+    found: dict[object, Difference] = {}
+    for index, place in stand_in.misanswered(restarted, straight.outcomes, log).items():
+        one, other = straight.outcomes[index], restarted.outcomes[index]
+        found[index, one.body, other.status, other.body] = place
+    for head, expected, got in zip(probes, straight.probed, restarted.probed, strict=True):
+        if expected and got and expected.status == 200 and expected != got:
+            found[head, expected, got] = place_of(head)
+    return found
+
+
+def kinds_of_writes(end: Snapshot, log: Sequence[Delivered]) -> list[Kind]:
+    """Return the kinds that were written last up to `end`, in that order."""
+    outcomes, kinds = SessionTable.load(end.sessions()).outcomes(), dict[bytes, Kind]()
+    for entry in log:
+        batch = entry.first_index - 1
+        for index, command in enumerate(decode_batch(entry.batch) if entry.batch.size else (), entry.first_index):
+            if command.method and index in outcomes and outcomes[index].status < 400:
+                name = command.method + _AN_ID.sub(b"/*", _path(command))
+                earlier = kinds.pop(name, None)
+                kinds[name] = Kind(command, earlier.first_batch if earlier else batch, batch)
+    return [*kinds.values()][-KINDS_MAX:]
+
+
+def restarts_for(kinds: Sequence[Kind]) -> list[Index]:
+    """Return as few places as lie between two writes of each kind. Those of POST count most: they draw ids."""
+    places: list[Index] = []
+    for kind in sorted(kinds, key=lambda kind: kind.last.method != b"POST"):
+        is_parted = any(kind.first_batch < place <= kind.last_batch for place in places)
+        if kind.first_batch < kind.last_batch and not is_parted:
+            places.append(kind.last_batch)
+    return sorted(places[:RESTARTS_MAX])
+
+
+def probes_for(kinds: Sequence[Kind]) -> list[bytes]:
+    """Return the heads of reads. They have the fields of a write, for they may take the same login."""
+    heads = {path: kind.last.head.partition(b"\r\n")[2] for kind in kinds for path in _with_parents(_path(kind.last))}
+    return [b"GET %b HTTP/1.1\r\n%b" % (path, _OF_THE_BODY.sub(b"", fields)) for path, fields in heads.items()]
+
+
+def _path(command: Command) -> bytes:
+    return command.head.split(b" ", 2)[1].partition(b"?")[0]
+
+
+def _with_parents(path: bytes) -> Iterator[bytes]:
+    """Yield `/items/3/like`, `/items/3` and `/items`. The root is left out: it often tells of the process."""
+    yield path
+    for _ in range(PARENTS_MAX):
+        if path := path.rpartition(b"/")[0]:
+            yield path

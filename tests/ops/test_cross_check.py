@@ -1,0 +1,75 @@
+"""When a run has the last version cross-checked, and what it leaves for the sidecars."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+import pytest
+from tests.ops.test_drill import NOTES, drilled
+from tests.replica.parts import batch_of, command
+from tests.storage.made import made
+from tests.storage.spoiling import BALLOT
+
+from outlive.consensus.core import Persist
+from outlive.ops import compose, cross_check
+from outlive.ops.version import Stopped
+from outlive.replica.sessions import SessionTable
+from outlive.storage.lmdb import LmdbStore
+from outlive.storage.snapshots import SnapshotStore
+from outlive.strict_toml import dump
+from outlive.types import Outcome, Vote
+
+LIKE = b"POST /like HTTP/1.1\r\nHost: notes\r\nContent-Length: 1\r\n"
+"""No export of that service holds the likes."""
+
+
+def left(tmp_path: Path, **settings: object) -> Stopped:
+    """Return a replica that was killed after two likes and a snapshot: its disk only knows one to be chosen."""
+    data, sessions = tmp_path / "r1" / "data", SessionTable()
+    config = msgspec.structs.replace(drilled(tmp_path, NOTES), data_dir=str(data), version="one")
+    replica = Stopped(data, compose.identity(config))
+    store = LmdbStore(*replica)
+    likes = {index: msgspec.structs.replace(command(index), head=LIKE) for index in (1, 2)}
+    store.commit([Persist(1, BALLOT, [(slot, Vote(BALLOT, batch_of(like))) for slot, like in likes.items()], 1)])
+    store.close()
+    for index, like in likes.items():
+        sessions.store(index, like, Outcome(200, b"", b""))
+    snapshots = SnapshotStore(data / "snapshots", config.cluster)
+    made(snapshots, 2, b"[]", sessions.dump(), cluster=config.cluster, version="one")
+    data.with_name("sidecar.toml").write_text(dump(msgspec.structs.replace(config, **settings)))
+    return replica
+
+
+def notes_on(replica: Stopped, *ignored: str) -> list[str]:
+    notes: list[str] = []
+    cross_check.check_snapshots([replica], "one", ignored, notes.append)
+    assert not (replica.directory / cross_check.NAME).exists()
+    return [note for note in notes if note.startswith("warning")]
+
+
+def test_what_is_found_is_told_once_and_kept_for_the_sidecars(tmp_path: Path) -> None:
+    replica = left(tmp_path)
+    assert notes_on(replica, "POST /like") == []
+    (note,) = notes_on(replica)
+    assert "the snapshots leave state out: a start from a snapshot changes POST /like, its answer" in note
+    assert replica.misread("one", ()).found
+    assert notes_on(replica) == []
+
+
+def test_a_service_that_keeps_its_own_state_is_not_checked(tmp_path: Path) -> None:
+    assert notes_on(left(tmp_path, state="contract")) == []
+
+
+def test_no_stand_in_is_started_in_the_original_of_a_copied_directory(tmp_path: Path) -> None:
+    (note,) = notes_on(left(tmp_path, data_dir=str(tmp_path / "original")))
+    assert "could not be checked against the log: the last run was in another directory" in note
+
+
+def test_a_check_that_takes_too_long_is_given_up_with_a_warning(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cross_check, "SECONDS_MAX", 0.01)
+    (note,) = notes_on(replica := left(tmp_path))
+    assert "could not be checked against the log: that takes more than" in note
+    assert not replica.misread("one", ()).found

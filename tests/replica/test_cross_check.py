@@ -1,0 +1,143 @@
+"""What the cross-check finds of services whose exports are whole, forget data or a counter, or that tell the time."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from tests.replica.parts import Process, Request, TinyService, batch_of, command, http
+from tests.storage.made import CLUSTER, made
+
+from outlive import limits
+from outlive.ordering import Delivered
+from outlive.protocols.fields import HttpLimits
+from outlive.replica.cross_check import cross_check, kinds_of_writes, probes_for, restarts_for
+from outlive.replica.drivers import HttpDriver
+from outlive.replica.samples import Samples
+from outlive.replica.sessions import SessionTable
+from outlive.replica.stand_in import DrillReport, StandIn
+from outlive.storage.snapshots import Snapshot, SnapshotStore
+from outlive.types import Outcome
+
+
+@pytest.fixture(autouse=True)
+def quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("SWEEP_SECONDS", "TICK_SECONDS", "BACKOFF_SECONDS_MIN"):
+        monkeypatch.setattr(limits, name, 0.005)
+
+
+class Shop(TinyService):
+    """Orders with ids, which are liked. Its export has sorted keys, and none of those that it `forgets`."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.answer = self.serve
+        self.forgets: tuple[str, ...] = ()
+        self.clock: Iterator[int] = itertools.repeat(0)
+        self.state: dict[str, Any] = {}
+
+    async def start(self) -> None:
+        self.state = {"orders": [], "last_id": 0, "likes": 0}
+        await super().start()
+
+    async def serve(self, request: Request, writer: asyncio.StreamWriter) -> None:
+        state, said, status = self.state, None, 200
+        match request.line.split()[:2]:
+            case "GET", "/snapshot":
+                said = json.loads(json.dumps({k: v for k, v in state.items() if k not in self.forgets}, sort_keys=True))
+            case "PUT", "/snapshot" if request.body == b"broken":
+                status = 500
+            case "PUT", "/snapshot":
+                state.update(json.loads(request.body))
+            case "POST", "/orders":
+                state["last_id"] += 1
+                state["orders"].append({"what": request.body.decode(), "id": state["last_id"]})
+            case "POST", _:
+                state["likes"] += 1
+            case "GET", "/orders":
+                said = [state["orders"], next(self.clock)]
+            case "GET", "/orders/2":
+                said = state["likes"]
+        writer.write(http(json.dumps(said).encode(), status))
+
+
+class Checked:
+    """A log of two orders, two likes, and a request that was refused."""
+
+    WRITES = (b"/orders", b"/orders", b"/orders/1/like", b"/orders/2/like?twice", b"/refused")
+
+    def __init__(self, directory: Path) -> None:
+        self.shop, self.directory, sessions = Shop(), directory, SessionTable()
+        self.process = Process(self.shop)
+        head = b"POST %b HTTP/1.1\r\nHost: shop\r\nCookie: me\r\nContent-Length: 1\r\n"
+        commands = [msgspec.structs.replace(command(n), head=head % path) for n, path in enumerate(self.WRITES, 1)]
+        for index, one in enumerate(commands, 1):
+            sessions.store(index, one, Outcome(400 if b"/refused" in one.head else 200, b"", b""))
+        self.log = [Delivered(index, index, batch_of(one)) for index, one in enumerate(commands, 1)]
+        self.store = SnapshotStore(directory / "given", CLUSTER)
+        self.end = made(self.store, len(commands), b"{}", sessions.dump())
+
+    async def report(self, *ignored: str, start: Snapshot | None = None) -> DrillReport:
+        address, work = self.shop.address, self.directory / str(len(self.process.lives))
+        driver, samples = HttpDriver(address, "/snapshot", "/snapshot"), Samples(address, ignored)
+        stand_in = StandIn(work, self.process, driver, address, HttpLimits(), "volatile", samples)
+        return await cross_check(stand_in, start, self.end, self.log[start.slot if start else 0 :])
+
+
+@pytest.fixture
+def checked(tmp_path: Path) -> Checked:
+    return Checked(tmp_path)
+
+
+async def test_a_whole_export_passes_whatever_the_order_of_its_keys(checked: Checked) -> None:
+    assert await checked.report() == DrillReport("passed")
+    writes = [[body for body in life if body.isdigit()] for life in checked.process.lives]
+    assert writes == [[b"1", b"2", b"3", b"4", b"5"], [b"1"], [b"2", b"3"], [b"4", b"5"], []]
+
+
+@pytest.mark.parametrize(("key", "read"), [("orders", "/orders"), ("last_id", "/orders"), ("likes", "/orders/2")])
+async def test_what_the_export_forgets_is_named_by_a_read_that_no_client_sent(
+    checked: Checked, key: str, read: str
+) -> None:
+    """No answer to a write shows any of it, and the counter only shows after another write."""
+    checked.shop.forgets = (key,)
+    report = await checked.report()
+    assert (report.result, str(report.difference)) == ("failed", f"GET {read}, its answer")
+    assert await checked.report(f"GET {read}") == DrillReport("passed")
+
+
+async def test_the_log_is_executed_from_an_earlier_snapshot(checked: Checked) -> None:
+    checked.shop.forgets = ("orders",)
+    start = made(checked.store, 1, b'{"orders": [{"what": "1", "id": 1}], "last_id": 1}')
+    assert (await checked.report(start=start)).result == "failed"
+    assert checked.process.lives[0][0] == b"2"
+
+
+@pytest.mark.parametrize("reads_a_tick", [1, 3])
+async def test_an_answer_that_tells_the_time_is_no_loss(checked: Checked, reads_a_tick: int) -> None:
+    checked.shop.clock = (number // reads_a_tick for number in itertools.count())
+    assert await checked.report() == DrillReport("passed")
+
+
+async def test_a_count_of_reads_is_no_loss(checked: Checked) -> None:
+    """It goes by the process, so it differs in the same way each time."""
+    checked.shop.clock = iter(lambda: len(checked.shop.got), None)
+    assert await checked.report() == DrillReport("passed")
+
+
+async def test_a_start_that_fails_says_nothing_of_the_export(checked: Checked) -> None:
+    report = await checked.report(start=made(checked.store, 1, b"broken"))
+    assert (report.result, report.difference) == ("unclear", None)
+
+
+async def test_the_paths_of_writes_that_succeeded_are_read_with_their_login(checked: Checked) -> None:
+    kinds = kinds_of_writes(checked.end, checked.log)
+    paths = (b"/orders", b"/orders/2/like", b"/orders/2")
+    assert probes_for(kinds) == [b"GET %b HTTP/1.1\r\nHost: shop\r\nCookie: me\r\n" % path for path in paths]
+    assert restarts_for(kinds) == [1, 3]
