@@ -16,6 +16,7 @@ from tests.replica.parts import batch_of, call, command, until
 
 from outlive import limits
 from outlive.errors import Misbehaviour
+from outlive.replica import kept_ledger
 from outlive.replica.apply import Applied, Mark
 from outlive.replica.checkpoints import Schedule
 from outlive.replica.drivers import Sink
@@ -227,6 +228,21 @@ async def test_a_checkpoint_that_fails_holds_nobody_up(gated: Copy, gate: Gate, 
     gated.deliver(*range(16, 31))
     await gated.has_snapshot(20)
     assert gated.checkpoints.statistics().taken >= 1
+
+
+async def test_none_is_kept_whose_answers_are_not_on_disk(
+    gated: Copy, gate: Gate, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def no_room(path: Path) -> None:
+        raise OSError(28, "No space left on device")
+
+    gated.run()
+    gated.deliver(*range(1, 11))
+    await until(gate.entered.is_set)
+    monkeypatch.setattr(kept_ledger, "fsync_path", no_room)
+    gate.open.set()
+    await until(lambda: any(gated.checkpoints.statistics()[:2]))
+    assert (gated.checkpoints.statistics().failed, gated.store.held) == (1, ())
 
 
 async def test_a_state_that_may_be_anothers_is_thrown_away(gated: Copy, gate: Gate) -> None:

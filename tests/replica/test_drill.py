@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
 
@@ -13,11 +14,12 @@ from tests.replica.parts import batch_of, command, until
 
 from outlive import limits
 from outlive.errors import NetworkRefused
+from outlive.replica import drill
 from outlive.replica.difference import IDS, Difference
 from outlive.replica.drill import WORK, Drill, Parted, Stage, copied_errors, copied_log
 from outlive.replica.stand_in import DrillReport
 from outlive.replica.trimming import Trimmer
-from outlive.storage.snapshots import SnapshotStore
+from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Batch
 
 DISTANCE = 30
@@ -221,6 +223,23 @@ async def test_a_drill_of_what_was_undone_meanwhile_counts_for_nothing(alone: Cl
         await alone.goes_on(2 * DISTANCE)
         await until(lambda: put_off(logs))
     assert (one.drill.statistics().result, one.parted, one.copy.store.proven) == ("none", [], 0)
+
+
+async def test_a_peers_snapshot_does_not_stay_where_a_drill_finds_no_room(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The copy would start from it at its next rebuild, on one peer's word."""
+    fetched: list[Snapshot] = []
+
+    def no_room(home: Path, start: Snapshot, end: Snapshot) -> None:
+        fetched.append(end)
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(drill, "_link_snapshots", no_room)
+    with capture_logs() as logs:
+        await cluster.goes_on(DISTANCE)
+        await until(lambda: put_off(logs))
+    assert not fetched[0].path.exists()
 
 
 async def test_states_of_two_versions_may_differ_without_stopping_writes(cluster: Cluster) -> None:

@@ -45,6 +45,14 @@ def test_what_was_kept_is_there_after_the_process_was_killed(file: Path) -> None
     assert (held(second), second.agreed_at_start, second.forgotten_until) == ((1, digests(1, 2, 3)), 2, 0)
 
 
+def test_a_file_that_can_neither_be_written_nor_put_aside_ends_the_replica(file: Path) -> None:
+    ledger = opened(file, first_life=True)
+    file.mkdir()
+    file.with_suffix(".outdated").touch()
+    with pytest.raises(StorageBroken, match="replace this replica"):
+        ledger.keep(0)
+
+
 STEPS = st.lists(
     st.tuples(st.sampled_from(["put", "cut", "forget", "keep"]), st.integers(0, 12), st.lists(st.integers(1, 9)))
 )

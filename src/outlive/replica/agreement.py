@@ -23,8 +23,8 @@ Places in the order, each no later than the one above it but for `executed`, whi
     confirmed     this copy gave the agreed answers up to here: the earlier of the two, less if it differs
     may_leave     the same, unless answers leave at once
 
-A message tells all that is not agreed yet. So it can be understood by itself, whichever others are lost, repeated or
-late. What a copy answered after a wrong answer rests on that, and does not count.
+A message starts no later than what is not agreed yet. So it can be understood by itself, whichever others are lost,
+repeated or late. What a copy answered after a wrong answer rests on that, and does not count.
 """
 
 from __future__ import annotations
@@ -46,9 +46,9 @@ from outlive.replica.answers import (
     UNKNOWN,
     Ledger,
     any_server_error,
+    count_until_set_aside,
     excused,
     first_unheard_error,
-    first_wrongly_executed,
     is_made_good,
     matching_count,
     may_have_failed,
@@ -199,8 +199,8 @@ class Agreement:
         if digest == NOT_EXECUTED and self.has_answer(index):
             self.agreed = min(self.agreed, index - 1)  # an operator had it set aside: what followed is answered anew
             self._ledger.cut(index - 1)
-        is_relearned = index > self.agreed and self._ledger.get(index) == UNKNOWN != digest
-        if index > self._ledger.last or is_relearned:
+        was_forgotten = index > self.agreed and self._ledger.get(index) == UNKNOWN
+        if index > self._ledger.last or (was_forgotten and digest != UNKNOWN):
             self._ledger.put(index, digest)
             if self.in_contract_state:
                 self._ledger.keep(self.agreed)
@@ -260,7 +260,7 @@ class Agreement:
         return self._ledger.get(index) == SAID_503 or index in self.exemptions.skipped
 
     def excuse(self, first: Index, last: Index, *, lost: bool) -> None:
-        """Hold nobody to the agreed answers from `first` to `last`, nor to those that are found to be agreed there."""
+        """Hold copies only to the statuses from `first` to `last`, agreed now or later; not even that if `lost`."""
         self.exemptions.excuse(first, last, lost=lost)
         first, last = max(first, self._ledger.first), min(last, self.agreed)
         if first <= last:
@@ -507,11 +507,7 @@ class Agreement:
         if self.in_contract_state and (unheard := first_unheard_error(own, digests)) is not None:
             self.on_failed_elsewhere(first + unheard)
         self._ledger.put(first, digests)
-        same = first_wrongly_executed(own, digests, matching_count(own, digests))
-        if self.in_contract_state and UNKNOWN in digests:
-            given = Ledger(first, own)
-            same = next((at for at in range(same) if self._has_to_retry(first + at, given.get(first + at))), same)
-        if same < len(own) // DIGEST_BYTES:
+        if (same := self._sound_count(first, own, digests)) < len(own) // DIGEST_BYTES:
             self._ledger.cut(self.agreed)  # what this copy answered later rests on a wrong answer
             wrong = first + same
             if self.executed >= wrong:
@@ -523,6 +519,18 @@ class Agreement:
         needless = min(self.agreed - limits.ANSWERS_KEPT, self._ahead.trimmed)
         if needless - self._ledger.first > limits.ANSWERS_KEPT:
             self._ledger.forget(needless)
+
+    def _sound_count(self, first: Index, own: bytes, agreed: bytes) -> int:
+        """Return how many of this copy's answers from `first` on stand, now that these are agreed.
+
+        UNKNOWN matches any digest, and so may hide two faults. This copy has forgotten its answer to a command that is
+        set aside. Or the others have forgotten theirs to a command that has failed at this `contract` copy.
+        """
+        count = count_until_set_aside(own, agreed, matching_count(own, agreed))
+        if self.in_contract_state and UNKNOWN in agreed:
+            given = Ledger(first, own)
+            return next((at for at in range(count) if self._has_to_retry(first + at, given.get(first + at))), count)
+        return count
 
     def _found_wrong(self, difference: WrongAnswer) -> None:
         """Have this copy rebuilt. Raises LogsDiffer if the agreed answer, as a peer told it, is to another request."""

@@ -224,8 +224,8 @@ def matching_count(one: bytes, other: bytes) -> int:
     return length // DIGEST_BYTES
 
 
-def first_wrongly_executed(own: bytes, agreed: bytes, count: int) -> int:
-    """Return the first place among `count` where a copy has executed what is set aside, and forgot the answer."""
+def count_until_set_aside(own: bytes, agreed: bytes, count: int) -> int:
+    """Return `count`, or the place before that where a copy has executed what is set aside, and forgot the answer."""
     starts = range(0, count * DIGEST_BYTES if UNKNOWN in own else 0, DIGEST_BYTES)
     kept = (at for at in starts if own.startswith(UNKNOWN, at) and agreed.startswith(NOT_EXECUTED, at))
     return next(kept, count * DIGEST_BYTES) // DIGEST_BYTES

@@ -20,7 +20,7 @@ from typing import NamedTuple
 import structlog
 
 from outlive import limits
-from outlive.errors import Misbehaviour, OutliveError
+from outlive.errors import Misbehaviour, OutliveError, StorageBroken
 from outlive.replica.apply import Applier, Mark
 from outlive.replica.drivers import StateDriver
 from outlive.replica.notes import FOR_EVER
@@ -183,7 +183,8 @@ class Checkpoints:
             if stretch != self._applier.stretch or self._halted or self.is_dying():
                 await asyncio.to_thread(writer.abandon)
                 return None
-            self._agreement.secure()  # or a start from this snapshot would drop the answers before it
+            if not self._agreement.secure():  # a start from this snapshot would drop them
+                raise StorageBroken("the answers up to there can't be written to the disk")
             manifest = Manifest(self._cluster, self._driver.name, facts, service, chunks, self.version, samples)
             drops = self._store.drops
             snapshot = await asyncio.to_thread(writer.commit, manifest)

@@ -9,7 +9,7 @@ equal. It takes place in a process of its own; here is decided when, and what fo
     parted    equal commands led to another state: the same, and by `on_parted` all writes are refused
 
 Which replica it falls to follows from the last snapshot that is proven, so that they take turns without a word. Where
-two think that it is theirs, only time is lost.
+two think that it is theirs, only time is lost. Where there can be no drills, every snapshot counts as proven.
 """
 
 from __future__ import annotations
@@ -200,11 +200,7 @@ class Drill:
         """Raises Misuse or OSError if nothing can be concluded."""
         drops = self._store.drops
         try:
-            await asyncio.to_thread(_lay_out, self._stage.home, start, end)
-            errors = msgspec.json.encode(self._server_errors(start.index + 1, end.index))
-            await asyncio.to_thread((self._work / _ERRORS).write_bytes, errors)
-            if end.slot not in self._taken:
-                self._transfer.discard(end)  # or this copy would begin with it after a crash, though it may have parted
+            await self._lay_out(start, end)
             if not await self._copy_log(start.slot, self._ordering.status().point):
                 return
             report = await self._stage.perform()
@@ -219,6 +215,16 @@ class Drill:
                 "it found a difference, but a peer's snapshot is of another version", "have all replicas run the same"
             )
         self._judge(self.review(report, end), start, end)
+
+    async def _lay_out(self, start: Snapshot, end: Snapshot) -> None:
+        """Give the drill its snapshots. A peer's leaves the store in any case, or this copy could start from it."""
+        try:
+            await asyncio.to_thread(_link_snapshots, self._stage.home, start, end)
+        finally:
+            if end.slot not in self._taken:
+                self._transfer.discard(end)
+        errors = msgspec.json.encode(self._server_errors(start.index + 1, end.index))
+        await asyncio.to_thread((self._work / _ERRORS).write_bytes, errors)
 
     async def _copy_log(self, after: Slot, last: Slot) -> bool:
         """Write down the log up to `last`, part by part; False if it was trimmed meanwhile: a peer was sooner.
@@ -266,7 +272,7 @@ _HINTS = {
 }
 
 
-def _lay_out(home: Path, *snapshots: Snapshot) -> None:
+def _link_snapshots(home: Path, *snapshots: Snapshot) -> None:
     """Give a drill an empty home, and snapshots of its own, which outlast those of the store."""
     remove_tree(home)
     (home / WORK).mkdir(parents=True)

@@ -4,7 +4,8 @@
     excused           no majority can repeat its answer, or an    only its status counts, and not even that if the
                       operator has accepted the difference        operator has accepted it as `lost`
     left out          it failed at most copies, and this copy     this copy is rebuilt without it, and stands by the
-                      would do it now                             agreed failure
+                      would do it now; a 4xx counts as such a     agreed failure
+                      failure only if it is excused
     tried once more   it got a 5xx at most copies, and a 4xx      this copy is rebuilt with it, since that may be its
                       here                                        own fault; the second time it is left out
     asked again       it got a 5xx at this `contract` copy, and   this copy is rebuilt once; a second 5xx is believed
@@ -48,7 +49,7 @@ class Exemptions:
         self._asked_again: set[Index] = set()
 
     def excuse(self, first: Index, last: Index, *, lost: bool) -> None:
-        """Hold nobody to the answers from `first` to `last`."""
+        """Excuse the commands from `first` to `last`."""
         self._excused.add((first, last, lost))
 
     @property
@@ -76,10 +77,10 @@ class Exemptions:
 
         A failure that is excused is never made good: else some copies would do so, and others not.
         """
-        dealt_with = surely_failed(agreed) and self._is_excused(index)
+        is_excused_failure = surely_failed(agreed) and self._is_excused(index)
         if is_made_good(agreed, ours) and surely_failed(ours) and index not in self._tried_once_more:
             self._tried_once_more.add(index)
-        elif is_made_good(agreed, ours) or (dealt_with and not matching_count(agreed, ours)):
+        elif is_made_good(agreed, ours) or (is_excused_failure and not matching_count(agreed, ours)):
             self._left_out[index] = status_of(agreed)
             log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
         return self._left_out.get(index) == status_of(agreed)

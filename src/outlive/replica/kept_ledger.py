@@ -14,7 +14,6 @@ and could take the place of a write that was answered later.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import struct
 from collections.abc import Callable, Iterable
@@ -111,14 +110,22 @@ class KeptLedger(Ledger):
         except OSError as error:
             if not self._failing:
                 log.error("answers can't be kept", file=str(self._path), why=error.strerror)
-            with contextlib.suppress(FileNotFoundError):
-                self._path.replace(self._outdated)
             self._anew = self._failing = True
+            self._put_aside()
         else:
             if self._anew:
                 self._outdated.unlink(missing_ok=True)
             self._anew = self._failing = self._synced = self.urgent = False
             self._changed = None
+
+    def _put_aside(self) -> None:
+        """Raises StorageBroken if even that fails: the next start would take the file for all that was answered."""
+        try:
+            self._path.replace(self._outdated)
+        except FileNotFoundError:
+            pass  # it is aside already, or was never written
+        except OSError as error:
+            raise StorageBroken(f"{error.strerror} - {self._path}", "mend the disk, or replace this replica") from error
 
     def mark(self, agreed: Index) -> None:
         """As `keep`, but write `agreed` for its own sake. A rescue keeps only the digests up to there."""
