@@ -68,20 +68,20 @@ class Shop(TinyService):
 
 
 class Checked:
-    """A log of two orders, two likes, and a request that was refused."""
+    """A log of two orders, two likes and a request that was refused; then a snapshot, and one more order."""
 
-    WRITES = (b"/orders", b"/orders", b"/orders/1/like", b"/orders/2/like?twice", b"/refused")
+    WRITES = (b"/orders", b"/orders", b"/orders/1/like", b"/orders/2/like?twice", b"/refused", b"/orders")
 
     def __init__(self, directory: Path) -> None:
         self.shop, self.directory, sessions = Shop(), directory, SessionTable()
         self.process = Process(self.shop)
         head = b"POST %b HTTP/1.1\r\nHost: shop\r\nCookie: me\r\nContent-Length: 1\r\n"
         commands = [msgspec.structs.replace(command(n), head=head % path) for n, path in enumerate(self.WRITES, 1)]
-        for index, one in enumerate(commands, 1):
+        for index, one in enumerate(commands[:-1], 1):
             sessions.store(index, one, Outcome(400 if b"/refused" in one.head else 200, b"", b""))
         self.log = [Delivered(index, index, batch_of(one)) for index, one in enumerate(commands, 1)]
         self.store = SnapshotStore(directory / "given", CLUSTER)
-        self.end = made(self.store, len(commands), b"{}", sessions.dump())
+        self.end = made(self.store, len(commands) - 1, b"{}", sessions.dump())
 
     async def report(self, *ignored: str, start: Snapshot | None = None) -> DrillReport:
         address, work = self.shop.address, self.directory / str(len(self.process.lives))

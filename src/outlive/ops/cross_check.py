@@ -50,7 +50,7 @@ def check_snapshots(
         for one in replicas:
             one.misread(version, ignored).learn(Misread(version, report.difference))
     elif report.result != "passed":
-        note(f"warning: the last snapshot could not be checked against the log: {report.why}")
+        note(f"warning: the version that ran last could not be checked against the log: {report.why}")
 
 
 def _last_config(replica: Stopped, ignored: Sequence[str]) -> SidecarConfig | None:

@@ -267,6 +267,7 @@ class StandIn:
         try:
             for stop in restarts:
                 await self._arrival(stop, applier, restorer, running)
+                applier.holds = int(stop == end)  # from a snapshot of the end it would go on past that
                 await self._restart(store, applier, recovery.starter, last)
             await self._arrival(end, applier, restorer, running)
             state = await asyncio.to_thread(take_state, self._driver, store, start or last)
