@@ -147,7 +147,8 @@ async def test_followers_drill_for_all_by_the_snapshots_of_each_other(cluster: C
 @pytest.mark.parametrize("unable", [2, 3])
 async def test_one_that_can_hold_no_drill_keeps_nobodys_log_for_ever(cluster: Cluster, unable: int) -> None:
     cluster.members[unable - 1].drill._ready = lambda: False  # its service does not come up, or its disk is full
-    await cluster.goes_on(8 * (limits.DRILL_CHECKPOINTS + 1) * DISTANCE)
+    while not all(cluster.begins()) and len(cluster.log) < 8 * (limits.DRILL_CHECKPOINTS + 1) * DISTANCE:
+        await cluster.goes_on(DISTANCE)
     await until(lambda: all(cluster.begins()))
 
 
