@@ -244,6 +244,18 @@ def test_replicas_keep_to_the_directory_whose_files_they_have(tmp_path: Path) ->
         directory.keep_to_files(known, ".")
 
 
+def test_settings_are_refused_by_which_a_write_would_be_executed_twice(tmp_path: Path) -> None:
+    directory = RunDirectory(tmp_path)
+    new = directory.cluster(1, "sync", "paxos")
+    directory.refuse_other_settings(new, contract=False, key_scope=["Host"])
+    known = msgspec.structs.replace(new, contract=True, key_scope=["Host", "Cookie"])
+    directory.refuse_other_settings(known, contract=True, key_scope=["host", "cookie"])
+    with pytest.raises(Misuse, match="add --state contract, as before"):
+        directory.refuse_other_settings(known, contract=False, key_scope=["Host", "Cookie"])
+    with pytest.raises(Misuse, match="a retry of an earlier request would be executed again"):
+        directory.refuse_other_settings(known, contract=True, key_scope=["Cookie", "Host"])
+
+
 def test_a_lost_record_drops_no_log(tmp_path: Path) -> None:
     directory = RunDirectory(tmp_path)
     directory.cluster(1, "sync", "paxos")

@@ -56,6 +56,15 @@ def test_a_life_of_kills_pauses_and_a_drain(start: Callable[..., Running]) -> No
     assert not any(psutil.pid_exists(row[key]) for row in after.values() for key in ("app_pid", "sidecar_pid"))
 
 
+def test_a_run_is_refused_if_the_last_one_had_a_contract_service(start: Callable[..., Running]) -> None:
+    """That may keep its state anywhere, and would get every write again."""
+    first = start("--replicas", "1", "--state", "contract")
+    first.wait(lambda rows: bool(rows))
+    first.process.send_signal(signal.SIGTERM)
+    first.process.wait(15)
+    assert start("--replicas", "1").process.wait(15) == 2
+
+
 def test_clients_who_come_before_a_replica_is_ready_are_served_once_one_is(start: Callable[..., Running]) -> None:
     late = ["sh", "-c", f"sleep 2; exec {' '.join(SERVICE)}"]
     run = start("--replicas", "2", command=late)

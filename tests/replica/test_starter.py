@@ -296,13 +296,25 @@ async def test_a_contract_service_that_lost_some_gets_them_again(contract: Copy)
 
 async def test_a_contract_service_ahead_of_the_known_order_is_waited_for(contract: Copy) -> None:
     contract.tiny.answer = saves_its_index(contract, lambda index: max(index, 2))
-    contract.ordering.log = [batch_of(command(1))]
+    contract.ordering.log, contract.ordering.quorum = [batch_of(command(1))], False
     contract.run()
-    await until(lambda: contract.tiny.got)
+    await until(lambda: contract.ordering.barriers_waiting)
     assert not contract.recovery.ready
     contract.ordering.deliver(batch_of(command(2)), NOOP, batch_of(command(3)))
+    contract.ordering.quorum = True
+    contract.ordering.answer_barriers()
     await contract.ready(3)
     assert contract.tiny.bodies() == [b"3"]
+
+
+async def test_a_contract_service_ahead_of_a_barrier_is_never_believed(contract: Copy) -> None:
+    """It can't have executed what is ordered after that: it holds another cluster's state."""
+    contract.tiny.answer = saves_its_index(contract, first=2)
+    contract.run()
+    await until(lambda: contract.majority.wrong.at)
+    contract.deliver(1, 2, 3)
+    await until(lambda: contract.process.restarts > 1)
+    assert (contract.recovery.ready, contract.tiny.bodies()) == (False, [])
 
 
 async def test_the_first_refusal_of_a_contract_service_is_believed(contract: Copy) -> None:

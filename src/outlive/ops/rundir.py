@@ -80,6 +80,10 @@ class ClusterInfo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The version that ran last gave out another state than it was restored with, or that could not be checked."""
     left_at: int | None = None
     """In a `before-N`: the index of the last request when another version took over."""
+    contract: bool = False
+    """The service kept its own state in the last run."""
+    key_scope: list[str] | None = None
+    """The fields that told whose an Idempotency-Key is in the last run; None before the first."""
 
 
 class RunDirectory:
@@ -218,6 +222,20 @@ class RunDirectory:
             what = f"the replicas have the files of {cluster.files}, not {wanted} - {self.path}"
             raise Misuse(what, f"add --files {cluster.files}, as before; --fresh drops what they have")
         return msgspec.structs.replace(cluster, files=files)
+
+    def refuse_other_settings(self, cluster: ClusterInfo, *, contract: bool, key_scope: list[str]) -> None:
+        """Raise Misuse if a setting has changed so that answered writes could be executed a second time."""
+        if cluster.contract and not contract:
+            raise Misuse(
+                f"the service kept its own state in the last run, and would now get every write again - {self.path}",
+                "add --state contract, as before; if it starts empty without that, add --keep-log",
+            )
+        if cluster.key_scope is not None and [*map(str.lower, cluster.key_scope)] != [*map(str.lower, key_scope)]:
+            raise Misuse(
+                f"http.key_scope was {cluster.key_scope}: a retry of an earlier request would be executed again"
+                f" - {self.path}",
+                "set it as before; once no client retries such a request, add --keep-log",
+            )
 
     def admit(
         self,

@@ -80,7 +80,13 @@ class Supervisor:
         draft = directory.project.with_suffix(".new")  # a run that is refused leaves the files of the one before
         version = Version(run.command, self._project.copy(draft))
         self._run, self._directory, self._display = run, directory, display
-        self._cluster = self._admit(cluster, version, keep_log=keep_log)
+        contract, key_scope = run.state == "contract", run.http.key_scope
+        if not keep_log:
+            directory.refuse_other_settings(cluster, contract=contract, key_scope=key_scope)
+        cluster = self._admit(cluster, version, keep_log=keep_log)
+        self._cluster = msgspec.structs.replace(cluster, contract=contract, key_scope=key_scope)
+        if self._cluster != cluster:
+            directory.remember(self._cluster)
         replace_project(directory.project, draft, map(directory.replica, directory.replica_names()))
         self._shared_port = ports.reserve(plan.front)
         self._front = plan.front

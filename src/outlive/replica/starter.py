@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -23,11 +24,14 @@ from outlive.replica.service import Service
 from outlive.replica.upstream import Answer, CallFailed, Fate, Upstream
 from outlive.replica.wrong_mark import HALF_BUILT
 from outlive.storage.snapshots import Snapshot
-from outlive.types import Index, Outcome
+from outlive.types import Index, Outcome, Slot
 
 log = structlog.get_logger(room="replica")
 
-ANOTHER_LOG = "it may hold what another cluster wrote: start it without that, or give this replica its own log back"
+ANOTHER_LOG = (
+    "it holds what another cluster wrote: start it without that, or give this replica its own log back; else it is"
+    " rebuilt once the log is that long"
+)
 SHARED = "have it keep its state in $OUTLIVE_STATE_DIR, or set snapshot.drill = false"
 
 StateMode = Literal["volatile", "contract", "directory"]
@@ -133,16 +137,25 @@ class Starter:
 
     async def _log_reaches(self, last: Index) -> bool:
         """Wait until the log is known as far as the service; False if a snapshot leads further meanwhile."""
-        since = asyncio.get_running_loop().time()
-        while self._ordering.status().last_index < last or not self._majority.ahead.caught_up:
-            if self.overtaken.is_set():
+        order = self._ordering.status
+        if last > order().last_index:
+            barrier: list[Slot] = []
+            self._ordering.read_barrier(barrier.append)
+            if not await self._until(lambda: bool(barrier) and barrier[0] <= order().point):
                 return False
-            if asyncio.get_running_loop().time() - since > limits.BEHIND_SECONDS_MAX:
-                since = float("inf")
-                end = self._ordering.status().last_index
-                log.error("the service is ahead of the log", last_index=last, log_end=end, hint=ANOTHER_LOG)
+            self._mark_if_ahead(last, barrier[0])
+        return await self._until(lambda: last <= order().last_index and self._majority.ahead.caught_up)
+
+    async def _until(self, holds: Callable[[], bool]) -> bool:
+        while not (holds() or self.overtaken.is_set()):
             await asyncio.sleep(limits.SWEEP_SECONDS)
-        return True
+        return holds()
+
+    def _mark_if_ahead(self, last: Index, barrier: Slot) -> None:
+        """No copy has executed more than a later barrier tells. It would be believed once the log had grown so far."""
+        if barrier >= self._ordering.base.slot and (end := self._ordering.base_at(barrier).index) < last:
+            log.error("the service is ahead of the log", last_index=last, log_end=end, hint=ANOTHER_LOG)
+            self._majority.wrong.set(1)
 
     def _suspect_interrupted(self, last: Index) -> None:
         """Have an interrupted command looked into, unless the service has it and is believed: it will get it again."""

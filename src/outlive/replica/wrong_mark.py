@@ -11,6 +11,7 @@ sidecar.
     it gets, or may have got, a command that has failed at peers    `Majority._on_failed_elsewhere`
     a failure of its own can't reach the disk                       `Majority._secure_failure`
     such a failure is dropped: a rescue, other `ignored_fields`     `forget_lost_answers`, `Majority.__init__`
+    it tells an index that the log has not reached                  `Starter._mark_if_ahead`
     a rebuild begins, in any mode: `HALF_BUILT`                     `Starter._rebuild`
 
     cleared when                                                    by
