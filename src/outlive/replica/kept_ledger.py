@@ -14,6 +14,7 @@ and could take the place of a write that was answered later.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import struct
 from collections.abc import Callable, Iterable
@@ -121,9 +122,8 @@ class KeptLedger(Ledger):
     def _put_aside(self) -> None:
         """Raises StorageBroken if even that fails: the next start would take the file for all that was answered."""
         try:
-            self._path.replace(self._outdated)
-        except FileNotFoundError:
-            pass  # it is aside already, or was never written
+            with contextlib.suppress(FileNotFoundError):  # it is aside already, or was never written
+                self._path.replace(self._outdated)
         except OSError as error:
             raise StorageBroken(f"{error.strerror} - {self._path}", "mend the disk, or replace this replica") from error
 
