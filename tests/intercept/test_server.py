@@ -12,6 +12,7 @@ from tests.intercept.hostile import answers_of
 from outlive import limits
 from outlive.addresses import split_address
 from outlive.errors import NetworkRefused
+from outlive.intercept.connection import Deadlines
 from outlive.intercept.server import ServerOptions
 from outlive.ops import tls
 from outlive.transport.tls import Credentials, TlsFiles
@@ -45,8 +46,9 @@ async def test_one_connection_too_many_is_told_so(small_door: Door) -> None:
     assert len(answers_of(await door.exchange(b"GET / HTTP/1.0\r\n\r\n"))) == 1
 
 
-async def test_far_too_many_are_cut(small_door: Door) -> None:
-    door = small_door
+async def test_far_too_many_are_cut() -> None:
+    patient = Deadlines(linger_seconds=60)  # or, on a busy machine, the first are gone before the last has come
+    door = await open_door(options=ServerOptions(deadlines=patient, connections_max=2))
     crowd = [await door.connect() for _ in range(2 + limits.CONNECTIONS_REFUSED_MAX)]
     one_more = await door.connect()
     with contextlib.suppress(ConnectionResetError):
@@ -55,6 +57,7 @@ async def test_far_too_many_are_cut(small_door: Door) -> None:
     assert door.server.statistics().connections <= 2 + limits.CONNECTIONS_REFUSED_MAX
     for client in crowd:
         client.writer.transport.abort()
+    door.server.close()
 
 
 # --- coming and going ------------------------------------------------------------------------------------------------
