@@ -66,6 +66,11 @@ def test_no_stand_in_is_started_in_the_original_of_a_copied_directory(tmp_path: 
     assert "could not be checked against the log: the last run was in another directory" in note
 
 
+def test_no_version_is_blamed_for_what_the_command_of_another_does(tmp_path: Path) -> None:
+    (note,) = notes_on(left(tmp_path, version="two"))
+    assert "the settings are those of another version" in note
+
+
 def test_a_check_that_takes_too_long_is_given_up_with_a_warning(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -247,13 +247,14 @@ def test_replicas_keep_to_the_directory_whose_files_they_have(tmp_path: Path) ->
 def test_settings_are_refused_by_which_a_write_would_be_executed_twice(tmp_path: Path) -> None:
     directory = RunDirectory(tmp_path)
     new = directory.cluster(1, "sync", "paxos")
-    directory.refuse_other_settings(new, contract=False, key_scope=["Host"])
+    assert not directory.judge_settings(new, ["Host"], contract=False, keep_log=False)
     known = msgspec.structs.replace(new, contract=True, key_scope=["Host", "Cookie"])
-    directory.refuse_other_settings(known, contract=True, key_scope=["host", "cookie"])
+    assert not directory.judge_settings(known, ["host", "cookie"], contract=True, keep_log=False)
     with pytest.raises(Misuse, match="add --state contract, as before"):
-        directory.refuse_other_settings(known, contract=False, key_scope=["Host", "Cookie"])
-    with pytest.raises(Misuse, match="a retry of an earlier request would be executed again"):
-        directory.refuse_other_settings(known, contract=True, key_scope=["Cookie", "Host"])
+        directory.judge_settings(known, ["Host", "Cookie"], contract=False, keep_log=False)
+    with pytest.raises(Misuse, match="a retry of an earlier request is executed again"):
+        directory.judge_settings(known, ["Cookie", "Host"], contract=True, keep_log=False)
+    assert "every write again" in directory.judge_settings(known, ["Host", "Cookie"], contract=False, keep_log=True)
 
 
 def test_a_lost_record_drops_no_log(tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from tests.e2e.test_drill import STORED
 from tests.ops.running import SERVICE, START_SECONDS_MAX, Running, all_in
 
 from outlive.config import RouteConfig, RunConfig, SnapshotConfig, load_sidecar
@@ -58,11 +59,12 @@ def test_a_life_of_kills_pauses_and_a_drain(start: Callable[..., Running]) -> No
 
 def test_a_run_is_refused_if_the_last_one_had_a_contract_service(start: Callable[..., Running]) -> None:
     """That may keep its state anywhere, and would get every write again."""
-    first = start("--replicas", "1", "--state", "contract")
-    first.wait(lambda rows: bool(rows))
+    first = start("--replicas", "1", "--state", "contract", command=STORED)
+    first.wait(all_in("ready"))
     first.process.send_signal(signal.SIGTERM)
     first.process.wait(15)
-    assert start("--replicas", "1").process.wait(15) == 2
+    assert start("--replicas", "1", command=STORED).process.wait(15) == 2
+    assert "add --state contract, as before" in first.log.read_text()
 
 
 def test_clients_who_come_before_a_replica_is_ready_are_served_once_one_is(start: Callable[..., Running]) -> None:

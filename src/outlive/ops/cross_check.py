@@ -37,7 +37,7 @@ def check_snapshots(
         return
     replica = max(takers, key=lambda one: one.held()[0].slot)
     try:
-        if (config := _last_config(replica, ignored)) is None:
+        if (config := _last_config(replica, version, ignored)) is None:
             return
         note("checking the last snapshot against the log")
         report = asyncio.run(_perform(replica, config))
@@ -53,7 +53,7 @@ def check_snapshots(
         note(f"warning: the version that ran last could not be checked against the log: {report.why}")
 
 
-def _last_config(replica: Stopped, ignored: Sequence[str]) -> SidecarConfig | None:
+def _last_config(replica: Stopped, version: str, ignored: Sequence[str]) -> SidecarConfig | None:
     """Return the settings that the replica last ran with; None if they allow no cross-check. Raises Misuse.
 
     A `contract` service goes on from its own state. A `before-N` has no settings until it is run.
@@ -62,6 +62,8 @@ def _last_config(replica: Stopped, ignored: Sequence[str]) -> SidecarConfig | No
     config = load_sidecar(file) if file.exists() else None
     if config is None or config.state == "contract" or drill.why_not(config):
         return None
+    if config.version != version:
+        raise Misuse(f"it never ran here, and the settings are those of another version - {file}")
     if Path(config.data_dir).resolve() != replica.directory.resolve():
         raise Misuse(f"the last run was in another directory, which its settings lead to - {file}")
     return msgspec.structs.replace(config, snapshot=msgspec.structs.replace(config.snapshot, ignore=[*ignored]))

@@ -81,9 +81,9 @@ class ClusterInfo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     left_at: int | None = None
     """In a `before-N`: the index of the last request when another version took over."""
     contract: bool = False
-    """The service kept its own state in the last run."""
+    """The service kept its own state when it last served."""
     key_scope: list[str] | None = None
-    """The fields that told whose an Idempotency-Key is in the last run; None before the first."""
+    """The fields that told whose an Idempotency-Key was then; None before that."""
 
 
 class RunDirectory:
@@ -223,19 +223,19 @@ class RunDirectory:
             raise Misuse(what, f"add --files {cluster.files}, as before; --fresh drops what they have")
         return msgspec.structs.replace(cluster, files=files)
 
-    def refuse_other_settings(self, cluster: ClusterInfo, *, contract: bool, key_scope: list[str]) -> None:
-        """Raise Misuse if a setting has changed so that answered writes could be executed a second time."""
+    def judge_settings(self, cluster: ClusterInfo, key_scope: list[str], *, contract: bool, keep_log: bool) -> str:
+        """Say why a changed setting could have answered writes executed again. Raises Misuse without `keep_log`."""
         if cluster.contract and not contract:
-            raise Misuse(
-                f"the service kept its own state in the last run, and would now get every write again - {self.path}",
-                "add --state contract, as before; if it starts empty without that, add --keep-log",
-            )
-        if cluster.key_scope is not None and [*map(str.lower, cluster.key_scope)] != [*map(str.lower, key_scope)]:
-            raise Misuse(
-                f"http.key_scope was {cluster.key_scope}: a retry of an earlier request would be executed again"
-                f" - {self.path}",
-                "set it as before; once no client retries such a request, add --keep-log",
-            )
+            risk = "the service kept its own state in the last run: if it still does, it gets every write again"
+            cure = "add --state contract, as before; if it starts empty without that"
+        elif cluster.key_scope is not None and [*map(str.lower, cluster.key_scope)] != [*map(str.lower, key_scope)]:
+            risk = f"http.key_scope was {cluster.key_scope}: a retry of an earlier request is executed again"
+            cure = "set it as before; once no client retries such a request"
+        else:
+            return ""
+        if not keep_log:
+            raise Misuse(f"{risk} - {self.path}", f"{cure}, add --keep-log in a run that is no deploy")
+        return risk
 
     def admit(
         self,

@@ -76,7 +76,7 @@ async def _cross_checked(stand_in: StandIn, given: Sequence[Snapshot], replica: 
     try:
         log = replica.entries(start.slot if start else 0)
     except LogTrimmed:
-        return DrillReport("passed")  # the log starts at this snapshot: there is nothing else to start from
+        return DrillReport("passed")  # nothing to check: the log starts at this snapshot, as after a deploy
     except OutliveError as error:
         return DrillReport("unclear", error.what)
     if not log or log[-1].point < end.slot:

@@ -80,13 +80,7 @@ class Supervisor:
         draft = directory.project.with_suffix(".new")  # a run that is refused leaves the files of the one before
         version = Version(run.command, self._project.copy(draft))
         self._run, self._directory, self._display = run, directory, display
-        contract, key_scope = run.state == "contract", run.http.key_scope
-        if not keep_log:
-            directory.refuse_other_settings(cluster, contract=contract, key_scope=key_scope)
-        cluster = self._admit(cluster, version, keep_log=keep_log)
-        self._cluster = msgspec.structs.replace(cluster, contract=contract, key_scope=key_scope)
-        if self._cluster != cluster:
-            directory.remember(self._cluster)
+        self._cluster = self._admit(cluster, version, keep_log=keep_log)
         replace_project(directory.project, draft, map(directory.replica, directory.replica_names()))
         self._shared_port = ports.reserve(plan.front)
         self._front = plan.front
@@ -110,6 +104,9 @@ class Supervisor:
     def _admit(self, cluster: ClusterInfo, version: Version, *, keep_log: bool) -> ClusterInfo:
         """Return the cluster with this version on record, and tell the user which data it goes on with."""
         run, directory, note = self._run, self._directory, self._display.note
+        ignored, contract = run.snapshot.ignore, run.state == "contract"
+        if risk := directory.judge_settings(cluster, run.http.key_scope, contract=contract, keep_log=keep_log):
+            note(f"warning: {risk}")
         if not cluster.versions:
             start = f"with a copy of {run.files}" if run.files else "with an empty log"
             note(f"a new cluster begins {start}, and keeps its data in {directory.path}")
@@ -118,7 +115,6 @@ class Supervisor:
                 note(f"{cluster.versions[0].change_to(version)}: {NOT_TAKEN}")
             return cluster
         keep_log |= bool(run.files)  # by files, nothing that was answered is executed again
-        ignored, contract = run.snapshot.ignore, run.state == "contract"
         if not run.files:
             driver = "directory" if run.state == "directory" else run.snapshot.driver
             directory.refuse_other_driver(cluster, driver, drops_log=not keep_log and cluster.versions[:1] != [version])
@@ -305,6 +301,10 @@ class Supervisor:
         doubted = any(row.get("log_kept") for row in rows) or (before.snapshots_doubted and not all_ready)
         migrated = before.may_have_migrated or any(map(_may_have_migrated, rows))
         now = msgspec.structs.replace(before, founded=founded, snapshots_doubted=doubted, may_have_migrated=migrated)
+        if any(row["state"] == "ready" for row in rows):
+            now = msgspec.structs.replace(
+                now, contract=self._run.state == "contract", key_scope=self._run.http.key_scope
+            )
         if now != before:
             try:
                 self._directory.remember(now)

@@ -7,7 +7,7 @@ So two stand-ins execute the same log, and one is restarted from its export on t
 the export forgets shows in the answer to the next write. Data that it forgets shows when both are *probed*: by a GET of
 the paths that were written to. No living copy is asked so, for some handlers take any method for a write.
 
-No write is made up, or sent twice. The service could pass it on to the world outside.
+No write is made up, and no stand-in gets one twice. The service could pass it on to the world outside.
 """
 
 from __future__ import annotations
