@@ -1,7 +1,7 @@
 """Before a run goes on from the snapshots of the last one, the version that took them is cross-checked.
 
 This is the last moment at which that version can be run: its settings and its copy of the project are still there. What
-is found is left for the sidecars as a wrong sample read. Then they start from the log, and a deploy is refused.
+is found is left for the sidecars as a wrong sample read. Then they start further back, and a deploy is refused.
 """
 
 from __future__ import annotations

@@ -274,7 +274,7 @@ class RunDirectory:
         """Raise IdentityRefused if the version that took the newest snapshot is known to leave state out."""
         replicas = self.stopped(cluster)
         taken_by = self._earlier_version(cluster) or cluster.versions[0].digest
-        for found in filter(None, (replica.misread(taken_by, ignored).found for replica in replicas)):
+        if found := next(filter(None, (replica.misread(taken_by, ignored).found for replica in replicas)), None):
             raise IdentityRefused(
                 f"{change}, and the snapshots leave state out: {not_taken_back(found.read).why} - {self.path}",
                 "first mend only the export of that version, run it with --keep-log, and write once; it gets back what"

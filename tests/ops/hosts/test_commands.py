@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 import tarfile
 import tomllib
 from pathlib import Path
@@ -56,8 +57,8 @@ def test_a_second_init_fits_the_running_cluster_unless_it_is_another_project(
 ) -> None:
     directory = Path(outlive("machines", "init", "a=x", "b=y", "--", "true").out.split()[0]).parent
     authority = (directory / "ca.pem").read_bytes()
-    with tarfile.open(outlive("machines", "init", "a=x", "--", "false").out.strip()) as archive:
-        archive.extractall(home / "server", filter="data")
+    archive = outlive("machines", "init", "a=x", "--", "false").out.strip()
+    subprocess.run(["tar", "-xf", archive, f"--one-top-level={home / 'server'}"], check=True)
     assert (home / "server/etc/outlive/project/tls/ca.pem").read_bytes() == authority
     assert tomllib.loads((home / "server/etc/outlive/project/outlive.toml").read_text())["command"] == ["false"]
     assert not [*directory.glob("b.*")]
