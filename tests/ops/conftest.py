@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -42,6 +43,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @pytest.fixture
 def outlive(home: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> Outlive:
     """Run one command line in this process."""
+    monkeypatch.setattr(gc, "freeze", lambda: None)  # or what earlier tests have leaked would never be reported
 
     def run(*arguments: str) -> Done:
         monkeypatch.setattr(sys, "argv", ["outlive", *arguments])

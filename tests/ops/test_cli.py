@@ -192,6 +192,17 @@ def test_a_sidecar_does_not_load_the_command_line() -> None:
     assert json.loads(done.stdout) == []
 
 
+@pytest.mark.parametrize("arguments", [["--version"], ["sidecar", "--config", "none.toml"]])
+def test_garbage_is_collected_again_once_all_is_loaded(arguments: list[str]) -> None:
+    script = (
+        "import atexit, gc, outlive.ops.cli\n"
+        "atexit.register(lambda: print(gc.isenabled(), gc.get_freeze_count() > 0))\n"
+        "outlive.ops.cli.main()"
+    )
+    done = subprocess.run([sys.executable, "-c", script, *arguments], capture_output=True, text=True)
+    assert done.stdout.splitlines()[-1] == "True True"
+
+
 def test_the_reader_may_leave(home: Path) -> None:
     directory = RunDirectory(home / "d")
     directory.path.mkdir()

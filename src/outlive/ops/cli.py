@@ -6,8 +6,11 @@ months beside every replica and needs none of it.
 
 from __future__ import annotations
 
+import contextlib
+import gc
 import os
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 from outlive.errors import Misuse, OutliveError
@@ -38,13 +41,26 @@ def main() -> None:
 def _dispatch(arguments: list[str]) -> int:
     match arguments:
         case ["sidecar", "--config", file, *flags] if flags in ([], ["--has-run"]):
-            from outlive.ops.sidecar import main as be_sidecar
+            with _loading():
+                from outlive.ops.sidecar import main as be_sidecar
 
             return be_sidecar(Path(file), has_run=bool(flags))
         case _:
-            from outlive.ops.commands import run_command
+            with _loading():
+                from outlive.ops.commands import run_command
 
             return run_command(arguments)
+
+
+@contextlib.contextmanager
+def _loading() -> Iterator[None]:
+    """Keep the garbage collector away from what is imported. It would look at all of it many times, and at the exit."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def _tell(error: OutliveError) -> int:
