@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -18,7 +19,7 @@ from outlive.replica.sessions import SessionTable
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
 from outlive.strict_toml import dump
-from outlive.types import Outcome, Vote
+from outlive.types import Base, Outcome, Vote
 
 LIKE = b"POST /like HTTP/1.1\r\nHost: notes\r\nContent-Length: 1\r\n"
 """No export of that service holds the likes."""
@@ -69,6 +70,16 @@ def test_no_stand_in_is_started_in_the_original_of_a_copied_directory(tmp_path: 
 def test_no_version_is_blamed_for_what_the_command_of_another_does(tmp_path: Path) -> None:
     (note,) = notes_on(left(tmp_path, version="two"))
     assert "the settings are those of another version" in note
+
+
+@pytest.mark.parametrize(("log_start", "warnings"), [(1, 1), (2, 0)])
+def test_a_log_without_a_snapshot_to_start_from_is_told_of_if_it_has_writes(
+    tmp_path: Path, log_start: int, warnings: int
+) -> None:
+    replica = left(tmp_path)
+    with closing(LmdbStore(*replica)) as store:
+        store.commit([Persist(1, BALLOT, (), 2, None, Base(log_start, log_start, BALLOT))])
+    assert ["no longer in the log" in note for note in notes_on(replica)] == [True] * warnings
 
 
 def test_a_check_that_takes_too_long_is_given_up_with_a_warning(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import functools
 import random
 import socket
@@ -10,7 +11,7 @@ import tempfile
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, NoReturn
 
 from tests.free_ports import free_port
 
@@ -202,6 +203,11 @@ def raw(data: bytes, *, close: bool = False) -> Answer:
 
 def http(body: bytes, status: int = 200, fields: bytes = b"") -> bytes:
     return b"HTTP/1.1 %d .\r\n%bContent-Length: %d\r\n\r\n%b" % (status, fields, len(body), body)
+
+
+def no_room(*what: object) -> NoReturn:
+    """Fail as a write to a full disk does."""
+    raise OSError(errno.ENOSPC, "No space left on device")
 
 
 async def hang(_: Request, writer: asyncio.StreamWriter) -> None:

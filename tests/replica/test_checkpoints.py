@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from tests.replica.copies import Copy, Mesh, bodies
-from tests.replica.parts import batch_of, call, command, until
+from tests.replica.parts import batch_of, call, command, no_room, until
 
 from outlive import limits
 from outlive.errors import Misbehaviour
@@ -233,9 +233,6 @@ async def test_a_checkpoint_that_fails_holds_nobody_up(gated: Copy, gate: Gate, 
 async def test_none_is_kept_whose_answers_are_not_on_disk(
     gated: Copy, gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def no_room(path: Path) -> None:
-        raise OSError(28, "No space left on device")
-
     gated.run()
     gated.deliver(*range(1, 11))
     await until(gate.entered.is_set)

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
 
 import pytest
 from structlog.testing import capture_logs
 from tests.replica.copies import Copy, Mesh
-from tests.replica.parts import batch_of, command, until
+from tests.replica.parts import batch_of, command, no_room, until
 
 from outlive import limits
 from outlive.errors import NetworkRefused
@@ -232,11 +231,11 @@ async def test_a_peers_snapshot_does_not_stay_where_a_drill_finds_no_room(
     """The copy would start from it at its next rebuild, on one peer's word."""
     fetched: list[Snapshot] = []
 
-    def no_room(home: Path, start: Snapshot, end: Snapshot) -> None:
+    def link(home: Path, start: Snapshot, end: Snapshot) -> None:
         fetched.append(end)
-        raise OSError(errno.ENOSPC, "No space left on device")
+        no_room()
 
-    monkeypatch.setattr(drill, "_link_snapshots", no_room)
+    monkeypatch.setattr(drill, "_link_snapshots", link)
     with capture_logs() as logs:
         await cluster.goes_on(DISTANCE)
         await until(lambda: put_off(logs))

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import errno
 import shutil
 from pathlib import Path
 
 import msgspec
 import pytest
 from structlog.testing import capture_logs
-from tests.replica.parts import ALONE, WORLD, Echo, MemoryOrdering, batch_of, command, until
+from tests.replica.parts import ALONE, WORLD, Echo, MemoryOrdering, batch_of, command, no_room, until
 from tests.replica.three import ONE, THREE, TWO, Three, digest_of
 
 from outlive import limits
@@ -96,10 +95,6 @@ async def test_a_copy_whose_lone_failure_is_dropped_counts_as_wrong(
     ordering = MemoryOrdering(three.log)
     Majority(THREE, ordering, Nobody(), tmp_path / "r3", WORLD.now_ms, bytes, options).close()
     assert three.start(THREE).wrong.at == wrong_at
-
-
-def no_room(*what: object) -> None:
-    raise OSError(errno.ENOSPC, "No space left on device")
 
 
 @pytest.mark.parametrize("full", [False, True])

@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-import errno
 from pathlib import Path
 
 import pytest
-from tests.replica.parts import until
+from tests.replica.parts import no_room, until
 
 from outlive import limits
 from outlive.durable import replace_file
 from outlive.replica import wrong_mark
 from outlive.replica.wrong_mark import HALF_BUILT, WrongMark, mark_stopped
-
-
-def no_room(*what: object) -> None:
-    raise OSError(errno.ENOSPC, "No space left on device")
 
 
 def test_the_first_wrong_answer_counts(tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ import msgspec
 
 from outlive import limits
 from outlive.config import SidecarConfig, load_sidecar
-from outlive.errors import LogTrimmed, OutliveError
+from outlive.errors import OutliveError
 from outlive.ops import compose
 from outlive.ops.cross_check import NAME
 from outlive.ops.drill import REPORT, SETTINGS
@@ -74,9 +74,9 @@ async def _cross_checked(stand_in: StandIn, given: Sequence[Snapshot], replica: 
     end = given[0]
     start = next((snapshot for snapshot in given if snapshot.index < end.index), None)
     try:
+        if replica.log_start() >= end.slot:
+            return DrillReport("passed")  # no write is left to check it by, as after a deploy
         log = replica.entries(start.slot if start else 0)
-    except LogTrimmed:
-        return DrillReport("passed")  # nothing to check: the log starts at this snapshot, as after a deploy
     except OutliveError as error:
         return DrillReport("unclear", error.what)
     if not log or log[-1].point < end.slot:

@@ -91,15 +91,15 @@ class Stopped(NamedTuple):
 
     def snapshot(self) -> Snapshot | None:
         """Return the newest snapshot that can be read."""
-        if not (self.directory / MARKER_NAME).exists():
-            return None
-        return SnapshotStore(self.directory / DIRECTORY_NAME, self.identity.cluster).newest_sound()
+        return store.newest_sound() if (store := self._snapshots()) else None
 
     def held(self) -> tuple[Snapshot, ...]:
         """Return its snapshots, newest first, without reading their state."""
-        if not (self.directory / MARKER_NAME).exists():
-            return ()
-        return SnapshotStore(self.directory / DIRECTORY_NAME, self.identity.cluster).held
+        return store.held if (store := self._snapshots()) else ()
+
+    def _snapshots(self) -> SnapshotStore | None:
+        has_run = (self.directory / MARKER_NAME).exists()
+        return SnapshotStore(self.directory / DIRECTORY_NAME, self.identity.cluster) if has_run else None
 
     def misread(self, version: str, ignored: Sequence[str]) -> KeptMisread:
         """Return what it knows against the snapshots of a version."""

@@ -96,8 +96,8 @@ def restarts_for(kinds: Sequence[Kind]) -> list[Index]:
     """Return as few places as lie between two writes of each kind. Those of POST count most: they draw ids."""
     places: list[Index] = []
     for kind in sorted(kinds, key=lambda kind: kind.last.method != b"POST"):
-        is_parted = any(kind.first_batch < place <= kind.last_batch for place in places)
-        if kind.first_batch < kind.last_batch and not is_parted:
+        is_covered = any(kind.first_batch < place <= kind.last_batch for place in places)
+        if kind.first_batch < kind.last_batch and not is_covered:
             places.append(kind.last_batch)
     return sorted(places[:RESTARTS_MAX])
 

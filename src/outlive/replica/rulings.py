@@ -9,7 +9,7 @@ one may have answered it. So copies commit themselves by *reports*, which are or
 Once the reports leave no answer that a majority could have given, the command is set aside: every copy passes it over,
 and one that has executed it is rebuilt without it. An answer leaves only when a majority gave it, any two majorities
 share a copy, and a report is on disk before it is proposed. So a command is answered or set aside, never both,
-unless an operator takes it back. Only a disk that was set back breaks that, and a replica that sees it ends.
+unless an operator takes it back. A disk that was set back can break that, and a replica that sees it ends.
 
 A copy reports only what it knows: after a power cut it may have answered commands and not know it. Where too few
 copies know, writes wait, and an operator decides.
