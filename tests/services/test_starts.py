@@ -6,11 +6,14 @@ import signal
 import subprocess
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from urllib.parse import urlsplit
 
 import psutil
 import pytest
 from tests.e2e.harness import Answer, Client, Cluster, PersistentClient, eventually, kill
-from tests.services.harness import UVICORN, Services, kill_in_turn, listens, states
+from tests.services.harness import UVICORN, Services, is_ready, kill_in_turn, listens, state, states
 
 from outlive import limits
 
@@ -89,6 +92,38 @@ def test_a_worker_that_was_replaced_is_a_service_that_died(services: Services) -
     eventually(lambda: not worker.is_running(), 5, "the worker is gone")
     eventually(lambda: all_listen(tally) and states(tally, "/") == [WRITES] * 3, 20, "r2 holds the state again")
     tally.settled()
+
+
+def test_the_answer_of_the_worker_that_replaced_it_reaches_nobody(services: Services) -> None:
+    """A call waits at the listening socket, which outlives the worker. Its sidecar stalls until the new one answers."""
+    command = (sys.executable, "-m", "gunicorn", "-w", "1", "-b", "127.0.0.1:{port}", "tally:app")
+    tally = services.start(command, "--replicas", "1", project=services.project("tally.py"))
+    fill(tally, "/")
+    assert ask_across_a_new_worker(tally, "GET").status == 503
+    assert ask_across_a_new_worker(tally, "POST").body == b"%d" % (WRITES + 1)
+
+
+def ask_across_a_new_worker(tally: Cluster, method: str) -> Answer:
+    eventually(lambda: states(tally, "/") == [WRITES] and is_ready(tally.replica("r1")), 20, "the copy is whole")
+    replica, path = tally.replica("r1"), "/" + "x" * 1000
+    sidecar, (worker,) = psutil.Process(replica.sidecar_pid), psutil.Process(replica.app_pid).children()
+    with Client(replica.client_url) as client, ThreadPoolExecutor(1) as pool:
+        worker.suspend()
+        asked = pool.submit(client.ask, method, path)
+        eventually(lambda: unread_bytes(replica.app_url) > len(path), 5, "the call waits")
+        sidecar.suspend()
+        try:
+            kill(worker.pid)
+            eventually(lambda: state(replica, "/") is not None, 20, "the new worker has answered")
+        finally:
+            sidecar.resume()
+        return asked.result()
+
+
+def unread_bytes(url: str) -> int:
+    """Return how much has come to a port that nobody has read yet, see proc_net(5)."""
+    rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
+    return sum(int(row[4][9:], 16) for row in rows if row[1].endswith(f":{urlsplit(url).port:04X}"))
 
 
 def test_several_workers_are_warned_of(services: Services) -> None:

@@ -162,10 +162,11 @@ class Lives:
 
     def any_dying(self) -> bool:
         """Say whether one has ended, or is just about to: its connections close before anybody hears of it."""
-        replaced = any(_stat(pid)[_STACK] != stack for pid, stack in self._stacks.items())
+        stats = {pid: _stat(pid) for pid in self._descriptors}
+        replaced = any(stats[pid][_STACK] != stack for pid, stack in self._stacks.items())
         if replaced or self._has_lost_socket():
             self._end()
-        return self.ended.is_set() or any(map(_is_dying, self._descriptors))
+        return self.ended.is_set() or any(map(_is_dying, stats.values()))
 
     def _has_lost_socket(self) -> bool:
         """Say whether none of them holds a socket any more. A launcher may close its own copy, and that is no end."""
@@ -200,8 +201,7 @@ def _target(descriptor: str) -> str:
         return ""
 
 
-def _is_dying(pid: int) -> bool:
-    stat = _stat(pid)
+def _is_dying(stat: list[bytes]) -> bool:
     return stat[_STATE] in b"ZX" or bool(int(stat[_FLAGS]) & _PF_EXITING)
 
 

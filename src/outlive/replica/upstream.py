@@ -178,6 +178,10 @@ class Connection(asyncio.Protocol):
         if self._finishing is not None:
             self._received_at = self._loop.time()
             return
+        if not (self._used or self._parser.started) and self._is_dying():
+            # A connection waits in the queue of the listening socket, from which an empty new worker may have taken it.
+            self._fail(CallFailed(Fate.LOST, "the service ended before an answer came that is surely its own"))
+            return
         try:
             outcome = self._parser.feed(data)
             while outcome is not None:
