@@ -88,6 +88,20 @@ def test_the_second_signal_stops_at_once(start: Callable[..., Running]) -> None:
     assert psutil.wait_procs(family, 5)[1] == []
 
 
+def test_stop_waits_for_a_run_that_is_only_starting(start: Callable[..., Running], tmp_path: Path) -> None:
+    run = start("--replicas", "1")
+    run.wait(all_in("ready"))
+    record = run.directory.path / "run.json"
+    record.rename(tmp_path / "later")  # as it is while the last snapshot is checked
+    command = [sys.executable, "-m", "outlive", "stop", "--data-dir", str(run.directory.path)]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as stop:
+        assert stop.stderr is not None
+        first_line = stop.stderr.readline()
+        (tmp_path / "later").rename(record)
+        assert (first_line, stop.stderr.read()) == ("waiting for the run to start\n", "stopped\n")
+    assert (stop.returncode, run.process.wait(5)) == (0, 0)
+
+
 def test_a_run_changes_nothing_while_a_sidecar_of_the_last_one_drains(tmp_path: Path) -> None:
     directory = RunDirectory(tmp_path)
     cluster = directory.cluster(1, "sync", "paxos")

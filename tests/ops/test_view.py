@@ -103,6 +103,9 @@ def test_what_an_operator_has_to_see_to() -> None:
         "dead letters: 2, see `outlive deadletter list`",
     ]
     assert "copies have parted" in view.troubles([READY | {"parted": 1}])[0]
+    stopped = DOWN | {"state": "stopped"}
+    assert view.troubles([READY, READY, stopped]) == []
+    assert view.troubles([READY, stopped]) == view.troubles([READY, stopped, stopped]) == [view.NO_MAJORITY]
 
 
 def test_what_a_restored_service_may_lack_is_said_once() -> None:

@@ -285,6 +285,10 @@ def resume(replica: Replica, data_dir: DataDir = None) -> None:
 def stop(data_dir: DataDir = None) -> None:
     """Drain and end the run of this project."""
     directory = run_directory(data_dir)
+    if directory.is_starting():  # a cross-check may take half a minute
+        print("waiting for the run to start", file=sys.stderr)
+    while directory.is_starting():
+        time.sleep(0.1)
     info = directory.living()
     ask(info, "/stop", "POST")
     deadline = time.monotonic() + limits.DRAIN_SECONDS_MAX + 5

@@ -420,6 +420,10 @@ class RunDirectory:
             "start one with `outlive run`, or name its --data-dir; on a server, go to /etc/outlive/NAME",
         )
 
+    def is_starting(self) -> bool:
+        """Whether a supervisor lives here that can't be asked anything yet."""
+        return self.is_held() and not (self.path / "run.json").exists()
+
     def is_held(self) -> bool:
         """Whether a supervisor lives here. The probe is a shared lock, let go at once."""
         try:

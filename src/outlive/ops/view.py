@@ -68,6 +68,7 @@ _LETTER_COLUMNS = {"index": "index", "request": "request", "cause": "cause", "ti
 _RIGHT = frozenset({"applied", "confirmed", "lag", "starts", "reached slot", "index", "bytes"})
 _LONG = frozenset({"request", "cause", "host"})
 """Columns that are wrapped where there is no room for all, so that the others stay whole."""
+NO_MAJORITY = "too many replicas have stopped: `outlive logs` says why; if their data is lost, `outlive members rescue`"
 _PLAIN_WIDTH = 160
 _WAITING_MAX = 1000
 _LAST_SECONDS_MAX = 5.0
@@ -131,6 +132,8 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     for row in rows:
         if "starts" not in row:  # a supervisor knows better who is down
             lines += [f"{row['name']} does not reach {peer} at {at}" for peer, at in row.get("unreached", {}).items()]
+    if 2 * sum(row.get("state") == "stopped" for row in rows) >= len(rows) > 0:
+        lines.append(NO_MAJORITY)
     lines += [f"{row['name']}'s service does not come up: {row['why_not_up']}" for row in rows if row.get("why_not_up")]
     if {row["executes"] for row in rows if "executes" in row} == {False}:
         lines.append("the service is not up at any replica: if that lasts, the leader's log says why")
