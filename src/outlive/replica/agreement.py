@@ -11,9 +11,10 @@ A command that failed with a 5xx at most copies may succeed in a replay. Such a 
 to the end of what is agreed, without telling anybody. That finds all such commands, and one rebuild leaves them out.
 `exemptions` lists all exceptions of that kind, and the table "A copy that differs" in ARCHITECTURE.md has the cases.
 
-An agreed answer never changes, unless an operator has its command set aside. For two majorities share a copy, and no
-copy tells two answers: when it is rebuilt and executes the same commands again, it is held to what it told before, as
-it is to what is agreed. One that executed a command and forgot the answer goes with the first that it hears.
+An agreed answer never changes, unless an operator has its command set aside. For two majorities share a copy, and only
+one answer of each copy counts. A copy that is rebuilt and executes the same commands again is held to what it told
+before, as it is to what is agreed. Only after a wrong answer does it answer anew, and by then `Peer.hold_to` has
+dropped what it told from there on. One that executed a command and forgot the answer goes with the first that it hears.
 
 Places in the order, each no later than the one above it but for `executed`, which may be anywhere:
 
@@ -187,7 +188,15 @@ class Agreement:
         self._step()
 
     def record(self, index: Index, digest: bytes, *, more: bool) -> None:
-        """Take this copy's answer at the next index; `more` says that others follow at once, to be told with it."""
+        """Take this copy's answer at the next index; `more` says that others follow at once, to be told with it.
+
+        this copy      the ledger has                      what is done
+        differs        anything                            nothing is told
+        executed it    anything, but it is set aside       the copy is wrong
+        passed it by   an answer                           the ledger is cut there: only an operator can cause this
+        anything       nothing, or has forgotten it        the answer is kept and told
+        anything       an answer                           the copy is wrong, unless the two match
+        """
         assert index == self.executed + 1, (index, self.executed)
         self.executed = index
         if self._differs_at:
@@ -197,7 +206,7 @@ class Agreement:
             self._found_wrong(WrongAnswer(index, digest, NOT_EXECUTED))  # it was at the service when that was decided
             return
         if digest == NOT_EXECUTED and self.has_answer(index):
-            self.agreed = min(self.agreed, index - 1)  # an operator had it set aside: what followed is answered anew
+            self.agreed = min(self.agreed, index - 1)  # what followed is answered anew
             self._ledger.cut(index - 1)
         was_forgotten = index > self.agreed and self._ledger.get(index) == UNKNOWN
         if index > self._ledger.last or (was_forgotten and digest != UNKNOWN):

@@ -1,8 +1,8 @@
 """Checkpoints: a snapshot of this copy, taken now and then between two commands.
 
-When depends on the log alone: at the end of the batch in which the commands, or their bytes, pass a multiple of the
-distance, shifted by this replica's place among the members. So all replicas checkpoint equally often and no two at the
-same point of the log. One more is taken by a replica that is told to end.
+One is due at the end of the batch in which the commands, or their bytes, pass a multiple of the distance, shifted by
+this replica's place among the members. So the replicas take turns, unless one batch is long enough to pass the marks
+of two. Only speed depends on that. One more is taken by a replica that is told to end.
 
 Deliveries to this copy stand still while its service hands over its state and the session table is copied. Writing the
 table and bringing all to the disk happens afterwards. The snapshot counts only once a majority of the copies has given

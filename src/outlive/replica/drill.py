@@ -108,7 +108,7 @@ class Drill:
         self._tried: Slot = 0
         self._put_off: Slot = 0
         """The last checkpoint when a drill could not take place, or was killed: the next one would be at once, too."""
-        store.proven = 0  # without drills every snapshot counts as proven, and the log is trimmed untried
+        store.proven = 0  # from now on the log is trimmed only as far as a drill has passed
 
     def statistics(self) -> DrillStatistics:
         """Return what is known to operators."""

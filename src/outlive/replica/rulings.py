@@ -304,6 +304,7 @@ class Rulings:
     # --- what the log says -------------------------------------------------------------------------------------------
 
     def _begin(self) -> None:
+        """Forget what the notes have said. Called at the start, and whenever the log is read from another place."""
         self._reports: dict[Index, dict[ReplicaId, Report]] = {}
         self._single: dict[Index, Ruling] = {}
         self.halts = Halts(self._before.letters.values())
