@@ -20,7 +20,7 @@ servers: ## what the classic deployment runs on
 	../../.ci/ensure $(SERVERS)
 
 test: build ## all tests, real servers included (TESTS=... names some, and SERVERS=... what they need)
-	$(if $(TESTS),,../../.ci/ensure chromium)
+	$(if $(TESTS),,../../.ci/ensure chromium-headless-shell)
 	../../.ci/ensure $(SERVERS)
 	$(NPM) test
 	$(BIN)/python -m pytest $(TESTS)

@@ -93,7 +93,9 @@ def url(chat: Replicated | Classic) -> str:
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def browser() -> AsyncIterator[Browser]:
     async with async_playwright() as playwright:
-        chromium = await playwright.chromium.launch(executable_path=shutil.which("chromium"), args=FLAGS)
+        # The whole browser draws its toolbars for each profile, unseen, and needs more than twice the processor time.
+        program = shutil.which("chromium-headless-shell")
+        chromium = await playwright.chromium.launch(executable_path=program, args=FLAGS)
         yield chromium
         await chromium.close()
 
