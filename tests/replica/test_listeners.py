@@ -13,7 +13,7 @@ import pytest
 import uvloop
 from structlog.testing import capture_logs
 from tests.replica.parts import free_address, until
-from tests.replica.test_service import LISTEN, nothing
+from tests.replica.test_service import LISTEN, no_descriptors_left, nothing
 
 from outlive.replica.listeners import Lives, listening, siblings, sockets_at
 from outlive.replica.place import Place
@@ -60,6 +60,19 @@ async def test_only_who_shares_a_socket_with_a_child_is_a_master(port: int) -> N
     found = siblings({os.getpid(): {("127.0.0.1", 1)}, known.pid: {("127.0.0.1", port)}})
     await asyncio.gather(known.communicate(b"\n"), late.communicate(b"\n"))
     assert (late.pid in found) == (port == 1)
+
+
+async def test_who_lives_is_known_when_descriptors_have_run_out() -> None:
+    """It is asked when an answer comes, which an error would lose."""
+    process = await start("input()")
+    lives = Lives()
+    lives.add(process.pid)
+    lives.settle()
+    with no_descriptors_left():
+        assert not lives.any_dying()
+        process.kill()
+        await process.wait()
+        assert lives.any_dying()
 
 
 async def test_a_process_that_becomes_another_program_has_ended() -> None:

@@ -49,6 +49,9 @@ from outlive.ops.rundir import RunDirectory
 from outlive.ops.sim_commands import sim
 from outlive.strict_toml import Sourced
 
+RUN_START_SECONDS_MAX = 60.0
+"""How long `stop` waits for a run that is starting: twice what its cross-check may take."""
+
 Consensus = Annotated[
     Literal["paxos", "raft"] | None, setting("consensus", "Consensus protocol.", "Cluster", "--consensus")
 ]
@@ -285,10 +288,7 @@ def resume(replica: Replica, data_dir: DataDir = None) -> None:
 def stop(data_dir: DataDir = None) -> None:
     """Drain and end the run of this project."""
     directory = run_directory(data_dir)
-    if directory.is_starting():  # a cross-check may take half a minute
-        print("waiting for the run to start", file=sys.stderr)
-    while directory.is_starting():
-        time.sleep(0.1)
+    _wait_while_starting(directory)
     info = directory.living()
     ask(info, "/stop", "POST")
     deadline = time.monotonic() + limits.DRAIN_SECONDS_MAX + 5
@@ -297,6 +297,15 @@ def stop(data_dir: DataDir = None) -> None:
             raise NetworkRefused(f"still draining - pid {info.pid}", "stop again to end it at once")
         time.sleep(0.1)
     print("stopped", file=sys.stderr)
+
+
+def _wait_while_starting(directory: RunDirectory) -> None:
+    """A run takes no orders before its cross-check is over."""
+    deadline = time.monotonic() + RUN_START_SECONDS_MAX
+    if directory.is_starting():
+        print("waiting for the run to start", file=sys.stderr)
+    while directory.is_starting() and time.monotonic() < deadline:
+        time.sleep(0.1)
 
 
 # --- around a run -----------------------------------------------------------------------------------------------------

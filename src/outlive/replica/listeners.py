@@ -136,6 +136,8 @@ class Lives:
         self.ended = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._descriptors: dict[int, int] = {}
+        self._stat_files: dict[int, int] = {}
+        """Kept open: they are read when an answer comes, and by then clients may have taken all descriptors."""
         self._stacks: dict[int, bytes] = {}
         """Where the stacks of those begin that are up: elsewhere, by chance, as soon as another program takes over."""
         self._sockets: dict[str, str] = {}
@@ -146,8 +148,10 @@ class Lives:
         if pid in self._descriptors:
             return
         try:
+            if pid not in self._stat_files:
+                self._stat_files[pid] = os.open(f"/proc/{pid}/stat", os.O_RDONLY)
             descriptor = self._descriptors[pid] = os.pidfd_open(pid)
-        except ProcessLookupError:
+        except (FileNotFoundError, ProcessLookupError):
             self.ended.set()
         else:
             self._loop.add_reader(descriptor, self._end)
@@ -158,11 +162,11 @@ class Lives:
         So have they once one of these `sockets` is closed: a server that is started again in a thread is as empty.
         """
         self._sockets = {path: socket for path in sockets if (socket := _target(path)).startswith("socket:")}
-        self._stacks = {pid: _stat(pid)[_STACK] for pid in self._descriptors}
+        self._stacks = {pid: _read_stat(file)[_STACK] for pid, file in self._stat_files.items()}
 
     def any_dying(self) -> bool:
         """Say whether one has ended, or is just about to: its connections close before anybody hears of it."""
-        stats = {pid: _stat(pid) for pid in self._descriptors}
+        stats = {pid: _read_stat(file) for pid, file in self._stat_files.items()}
         replaced = any(stats[pid][_STACK] != stack for pid, stack in self._stacks.items())
         if replaced or self._has_lost_socket():
             self._end()
@@ -184,6 +188,8 @@ class Lives:
         """Watch no more."""
         self._stacks.clear()
         self._sockets.clear()
+        while self._stat_files:
+            os.close(self._stat_files.popitem()[1])
         while self._descriptors:
             _, descriptor = self._descriptors.popitem()
             self._loop.remove_reader(descriptor)
@@ -209,11 +215,20 @@ def _stat(pid: int) -> list[bytes]:
     """Return what the kernel tells of a process, from its state on (proc_pid_stat(5)); that of the dead is X."""
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
-            return file.read().rpartition(b")")[2].split()
+            return _read_stat(file.fileno())
     except (FileNotFoundError, ProcessLookupError):
-        return [b"X", *[b"0"] * _STACK]
+        return _DEAD
+
+
+def _read_stat(file: int) -> list[bytes]:
+    try:
+        return os.pread(file, _STAT_BYTES, 0).rpartition(b")")[2].split()
+    except ProcessLookupError:
+        return _DEAD
 
 
 _STATE, _PARENT, _FLAGS, _STARTED, _STACK = 0, 1, 6, 19, 25
+_DEAD = [b"X", *[b"0"] * _STACK]
+_STAT_BYTES = 4096
 _PF_EXITING = 4
 """A flag of the kernel's (include/linux/sched.h), set before a process lets go of its files."""
