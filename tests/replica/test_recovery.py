@@ -223,6 +223,18 @@ async def test_an_answer_that_broke_off_by_death_is_no_answer(copy: Copy) -> Non
     assert [one.outcome.status for one in copy.applied if one.index == 2] == [200]
 
 
+async def test_a_command_that_hangs_in_a_replay_is_named_and_kept(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
+    copy.deliver(1, 2, 3)
+    copy.run()
+    await copy.ready(3)
+    monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 0.03)
+    copy.tiny.answer = misbehave_at(copy, b"2", hang, times=2)
+    await copy.process.kill()
+    await until(lambda: "to POST /, command 2, which was answered before" in copy.recovery.why_rebuilt)
+    await copy.ready(3)
+    assert copy.tiny.bodies() == [b"1", b"2", b"3"]
+
+
 async def test_a_command_that_hangs_the_service_is_set_aside(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 1.0)
     copy.tiny.answer = misbehave_at(copy, b"2", hang)

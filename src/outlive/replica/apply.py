@@ -257,6 +257,11 @@ class Applier:
         return self._sent[0].index if self._sent else 0
 
     @property
+    def current_command(self) -> Command | None:
+        """The one at `current_index`."""
+        return self._sent[0].command if self._sent else None
+
+    @property
     def last_sent(self) -> Index:
         """The last command that the service may have seen."""
         return self._sent[-1].index if self._sent else self.applied

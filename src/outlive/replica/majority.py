@@ -343,6 +343,7 @@ class Majority:
         """Have this copy rebuilt, if it may have executed the command at `index`."""
         if self.last_sent() >= index:
             # What this copy says from now on rests on it. What it said before is known, and compared by itself.
+            # So the mark is set where it stands, not at `index`. The rebuild follows whether it is set or not.
             self.agreement.disregard(self.agreement.executed)
             self.on_rebuild(Trouble(index, why))
 

@@ -24,6 +24,7 @@ from outlive.ordering import Ordering
 from outlive.replica.apply import Applier
 from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.inquest import Inquest
+from outlive.replica.letters import request_line
 from outlive.replica.majority import Trouble
 from outlive.replica.notes import Cause
 from outlive.replica.reads import BAD_UPSTREAM
@@ -37,6 +38,7 @@ from outlive.types import Index, Slot
 log = structlog.get_logger(room="replica")
 
 State = Literal["starting", "replaying", "ready", "lagging", "down"]
+HANG_HINT = "if that lasts, mend what the service waits for, or give it a timeout and run it with --keep-log"
 
 
 class Recovery:
@@ -283,7 +285,15 @@ class Recovery:
         return since > limits.STALL_SECONDS_MAX and self._majority.agreement.answered_by_peer(index)
 
     async def _unbearable_failure(self) -> str:
-        """Judge failed calls; return why the service must be rebuilt, once one can't be settled otherwise."""
+        """Judge failed calls; return why the service must be rebuilt, once one can't be settled otherwise.
+
+        the call                          its command is not agreed    it is agreed, so this is a replay
+        was not sent                      inquest into earlier ones    the same
+        got no answer in time             suspect                      named, and tried again after each rebuild
+        failed, and the service ended     suspect                      inquest
+        was lost, or one of several       suspect                      tried again on a connection of its own
+        failed alone; the service lives   502 is its answer            the same, and compared with the agreed one
+        """
         while True:
             failed = await self._failed.get()
             if failed.fate is Fate.NOT_SENT:  # who ends in good order stops listening first
@@ -292,9 +302,10 @@ class Recovery:
                 return failed.why
             if failed.fate is Fate.SILENT:
                 others = self._pool.busy or self.is_passing() or self._applier.in_flight > 1
+                why = self._name_if_agreed(failed.why)
                 self._distrust_index()
                 self._suspect("silent", alone=not others)
-                return failed.why
+                return why
             # Who ends in good order closes its connections first. It sends nothing malformed: all others would wait.
             malformed = failed.fate is Fate.MALFORMED
             ended = self._service.is_dying() if malformed else await self._service.has_ended()
@@ -313,6 +324,16 @@ class Recovery:
             # HUNG_UP, BROKEN or MALFORMED: the service got just this call, and lives. So that is its answer.
             log.warning("bad answer recorded as 502", index=self._applier.current_index, why=failed.why)
             self._applier.settle(BAD_UPSTREAM)
+
+    def _name_if_agreed(self, why: str) -> str:
+        """Add the request that hangs in a replay, which no dead letter will name.
+
+        To drop it would undo an acknowledged write, and an earlier command, or another machine, may be to blame.
+        """
+        index, command = self._applier.current_index, self._applier.current_command
+        if command is None or index > self._majority.agreement.agreed:
+            return why
+        return f"{why} to {request_line(command.head)}, command {index}, which was answered before: {HANG_HINT}"
 
     def _distrust_index(self) -> None:
         """A `contract` service lives, and does not answer what another copy does: it may have stored just the index.

@@ -16,6 +16,13 @@ copies know, writes wait, and an operator decides.
 
 A command that was at the service when that ended is only a *suspect*: perhaps somebody killed the service. Suspects are
 tried again alone, by one copy, while the others stand before them. What failed at two copies needs no further trial.
+Until a command is agreed or set aside, it goes through these at one copy:
+
+    `_suspects`        it failed here
+    `_held`            the copy stands before it, for a rest and for its turn
+    `_trying`          it is at the service alone
+    `_mine`            it failed again, and is reported
+    `_cannot_report`   the same, but an earlier life of this copy may have answered it
 
 When the copies' answers differ, everything after the command is set aside as well, until an operator resumes: what a
 service does by chance can't be kept the same.

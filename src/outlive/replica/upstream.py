@@ -313,7 +313,7 @@ class Upstream:
         self.is_dying: Callable[[], bool] = lambda: False
         """Whether the service has died, or is just about to."""
         self.lets_finish = False
-        """No call ends while the service may be at work on it. Cut off, it would stop elsewhere at each copy."""
+        """A call ends only once the service closes, or is quiet. Cut off, it would stop elsewhere at each copy."""
         self.single_use = False
         """Each call gets a connection of its own: the service closes kept ones without an answer."""
         self._address = split_address(address)
