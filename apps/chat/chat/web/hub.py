@@ -141,7 +141,7 @@ class Hub:
     async def _sweep(self) -> None:
         for sessions in self._sessions.values():
             for session in sessions:
-                session.look_after()
+                session.look_after(self._sweep_seconds)
 
 
 async def _repeat(seconds: float, work: Callable[[], Awaitable[None]]) -> None:

@@ -70,8 +70,8 @@ class Session:
         """Bounded by `_unanswered`."""
         self._unanswered = 0
         self._allowance = Allowance()
-        self._heard_at = time.monotonic()
-        self._pinged_at = self._heard_at
+        self._silent_for = 0.0
+        """Added up by `look_after`. By the clock, a stall of this process would end clients that were never pinged."""
         self._end: asyncio.Future[Closing] = asyncio.get_running_loop().create_future()
         self.feed = Feed(self._caller.id, neighbours, self.send, self._drained)
 
@@ -105,15 +105,14 @@ class Session:
         if not self._end.done():
             self._end.set_result(Closing(code, reason))
 
-    def look_after(self) -> None:
-        """Have a silent client pinged, or ended; and one whose token has expired. Called now and then."""
-        now = time.monotonic()
+    def look_after(self, seconds: float) -> None:
+        """Have a silent client pinged, or ended; and one whose token has expired. Called every so many `seconds`."""
+        before, self._silent_for = self._silent_for, self._silent_for + seconds
         if time.time() >= self._caller.expires_at:
             self.close(4401, "the token has expired")
-        elif now - self._heard_at >= self._silence_seconds:
+        elif before >= self._silence_seconds:
             self.close(1013, "nothing was heard for too long")
-        elif now - max(self._heard_at, self._pinged_at) >= self._silence_seconds / 2:
-            self._pinged_at = now
+        elif before < self._silence_seconds / 2 <= self._silent_for:
             self._tell(Ping())
 
     def _tell(self, frame: ServerFrame) -> None:
@@ -121,6 +120,7 @@ class Session:
 
     async def _follow(self, last_seq: int | None) -> None:
         await self.feed.begin(last_seq)
+        self._silent_for = 0.0  # it was waiting for us
         self._tell(Welcome(user_id=self.user, last_seq=self.feed.last, expires_at=1000 * self._caller.expires_at))
         await self.feed.follow()
 
@@ -148,7 +148,7 @@ class Session:
             message = await self._websocket.receive()
             if message["type"] == "websocket.disconnect":
                 raise WebSocketDisconnect(message["code"])
-            self._heard_at = time.monotonic()
+            self._silent_for = 0.0
             if not self._allowance.take():
                 raise Closing(1008, "too many frames")
             if message.get("text") is None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import socket
+import time
 import uuid
 from collections.abc import Sequence
 from pathlib import Path
@@ -307,9 +308,12 @@ async def test_an_expired_token_ends_the_socket_unless_it_is_renewed(chat: Chat)
         assert (await renewed.next("Accepted"))["type"] == "Accepted"
 
 
-async def test_a_silent_client_is_pinged_and_then_ended(tmp_path: Path, bus: LocalBus) -> None:
+@pytest.mark.parametrize("stall_seconds", [0, 4.5])
+async def test_a_silent_client_is_pinged_and_then_ended(tmp_path: Path, bus: LocalBus, stall_seconds: float) -> None:
+    """Time in which the server stands still does not count against the client."""
     chat = Chat(tmp_path, bus)
     async with chat.running_back(), chat.running_web(socket_seconds=4.0), chat.connect(ANNA) as anna:
+        asyncio.get_running_loop().call_soon(time.sleep, stall_seconds)
         for _ in range(2):
             assert await anna.next("Ping") == {"type": "Ping"}
             await anna.say({"type": "Pong"})
