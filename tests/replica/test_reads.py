@@ -191,6 +191,20 @@ async def test_no_passed_call_disturbs_the_trial_of_a_command(copy: Copy, servic
     assert service.got == []
 
 
+async def test_no_read_disturbs_it_either(copy: Copy, service: TinyService, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "REST_SECONDS", 0)
+    service.answer = (held := Held()).keep
+    copy.take(ReadMode.STALE)
+    await held.gets(b"")
+    copy.majority.rulings.failed(1, "silent", alone=False)
+    copy.ordering.deliver(batch_of(command(1)))
+    copy.take(ReadMode.STALE)
+    copy.reads.sweep(ready=False)
+    assert (await copy.replied(), copy.applier.in_flight) == (Reply(SERVICE_DOWN, 0), 0)
+    held.answer_all()
+    await held.gets(b"1")
+
+
 async def test_a_passed_call_goes_on_when_the_trial_is_over(copy: Copy) -> None:
     copy.majority.rulings.failed(1, "silent", alone=False)
     copy.take(ReadMode.PASS)

@@ -469,7 +469,10 @@ class AnswerDesk:
         self._flush()
 
     def _refusal_if_set_aside(self, waiter: Waiter) -> Outcome | None:
-        """Return the refusal of a command that is set aside. The rebuild would tell the same, after its deadline."""
+        """Return the refusal of a command that this copy has answered, and that is set aside now.
+
+        The rebuild would tell the same, after its deadline. For a command that failed here, only the rebuild does.
+        """
         majority = self._applier.majority
         if (letter := majority.last_set_aside) is None or not waiter.executed_at:
             return None

@@ -10,7 +10,8 @@ majority agrees on them, unless the client takes a stale one.
 
 A passed call may wait for reads and commands that the service makes through the front door meanwhile. So it has
 connections of its own, takes no turns, and may have changed something when its answer fails to come. It is refused
-while a command is in question: that is tried alone, or a call that takes long could be what makes it fail.
+while a command is in question: that is tried alone, or a call that takes long could be what makes it fail. For the
+same reason the copy that tries it serves no reads meanwhile.
 """
 
 from __future__ import annotations
@@ -132,6 +133,7 @@ class Reads:
         self._agreement = applier.majority.agreement
         self._pool = pool
         self._passes = passes
+        applier.majority.rulings.is_reading = lambda: pool.busy
         self._exclusive = exclusive
         self._loop = asyncio.get_running_loop()
         self._open: dict[Read, None] = {}
@@ -187,7 +189,7 @@ class Reads:
         self._parked = [read for read in self._parked if read in self._open]
         self._barred = [read for read in self._barred if read in self._open]
         self._unconfirmed = deque(unconfirmed for unconfirmed in self._unconfirmed if unconfirmed[2] in self._open)
-        self.release()  # passed calls wait for the end of a trial, and nothing is applied at that moment
+        self.release()  # calls wait for the end of a trial, and nothing is applied at that moment
 
     def _too_late(self, read: Read) -> Outcome:
         if read.point == NO_POINT:
@@ -223,11 +225,12 @@ class Reads:
 
     def _park(self, read: Read) -> None:
         """Send a read that is due, else keep it until something more is applied."""
-        applier = self._applier
+        applier, rulings = self._applier, self._applier.majority.rulings
         if read.mode is ReadMode.PASS:
-            due = not applier.majority.rulings.in_question
+            due = not rulings.in_question
         else:
             due = applier.running and read.point <= applier.point and read.at_least <= applier.applied
+            due = due and not rulings.is_due_for_trial(applier.applied + 1)
         # A write that waits for readers to finish must not be starved by more of them.
         writing = applier.current_index or (applier.holds and applier.backlog)
         if not due or (self._exclusive and writing and read.mode is not ReadMode.PASS):

@@ -15,7 +15,7 @@ A copy reports only what it knows: after a power cut it may have answered comman
 copies know, writes wait, and an operator decides.
 
 A command that was at the service when that ended is only a *suspect*: perhaps somebody killed the service. Suspects are
-tried again alone, by one copy, while the others stand before them. What failed at two copies needs no further trial.
+tried again alone, by one copy, while the others stand before them. Once one has reported it, the others do so untried.
 Until a command is agreed or set aside, it goes through these at one copy:
 
     `_suspects`        it failed here
@@ -108,6 +108,8 @@ class Rulings:
         self.on_news: Callable[[], None] = lambda: None
         self.on_snapshots_invalid: Callable[[Index, Index], None] = lambda first, last: None
         self.on_retrial: Callable[[Index, Index], None] = lambda first, last: None
+        self.is_reading: Callable[[], bool] = lambda: False
+        """Whether reads are at the service. A command would wait behind a slow one, and be blamed for it."""
         self.undecided: Index = 0
         """A command that only an operator can decide about; 0 if there is none."""
         self.fatal: Letter | None = None
@@ -212,14 +214,18 @@ class Rulings:
         if self._held.at != index:
             self._held = _Since(index, self._loop.time())
             log.warning("standing before a command", index=index)
-        if index in self._mine or index in self._cannot_report:
-            return False
         if self._loop.time() - self._held.began_at < limits.REST_SECONDS:
             return False  # if it ends now, the command before is to blame
-        if self._agreement.answered_by_peer(index) or self._is_my_turn():
+        if self.is_due_for_trial(index) and not self.is_reading():
             self._trying = index
             return True
         return False
+
+    def is_due_for_trial(self, index: Index) -> bool:
+        """Say whether this copy is to try a suspect, or is trying it. Its service gets no reads meanwhile."""
+        if index not in self._suspects or index in self._mine or index in self._cannot_report:
+            return False
+        return self._agreement.answered_by_peer(index) or self._is_my_turn()
 
     def is_suspect(self, index: Index) -> bool:
         """Say whether a command is in question, so that it has to go to the service alone."""

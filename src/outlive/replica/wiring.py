@@ -12,6 +12,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Agreement     answers that a majority gave         AnswerDesk
     Agreement     a wrong answer, or none agreed       Majority, which tells Recovery or Rulings
     Rulings       a command set aside                  Majority, which tells Recovery
+    Rulings       time to ask about a suspect again    Applier, which stands before it
     Rulings       snapshots that are not the same      Copy, which drops them
     Rulings       answers to be given anew             Majority, which tells Recovery and Copy
     Reads         a read that went well                Samples, which Checkpoints and Transfer ask
