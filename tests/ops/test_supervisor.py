@@ -138,6 +138,9 @@ def test_a_refused_identity_is_final(start: Callable[..., Running]) -> None:
     with pytest.raises(Misuse, match="replica r3 is not running"):
         run.ask("/replicas/r3/kill", "POST")
     assert "r3 stopped (it was refused its identity)" in run.log.read_text()
+    assert not rows["r3"]["lost_directory"]
+    shutil.rmtree(run.directory.replica("r3"))
+    run.wait(lambda rows: rows["r3"]["lost_directory"])
 
 
 def test_a_lone_founder_that_loses_its_disk_begins_no_second_log(start: Callable[..., Running]) -> None:

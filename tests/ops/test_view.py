@@ -105,6 +105,8 @@ def test_what_an_operator_has_to_see_to() -> None:
     assert "copies have parted" in view.troubles([READY | {"parted": 1}])[0]
     stopped = DOWN | {"state": "stopped"}
     assert view.troubles([READY, READY, stopped]) == []
+    stopped |= {"lost_directory": True}
+    assert "`outlive members replace r2`" in view.troubles([READY, READY, stopped | {"name": "r2"}])[0]
     assert view.troubles([READY, stopped]) == view.troubles([READY, stopped, stopped]) == [view.NO_MAJORITY]
 
 

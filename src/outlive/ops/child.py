@@ -56,6 +56,11 @@ class Child:
         """Pid of the living sidecar."""
         return self._process.pid if self._process is not None and self._process.returncode is None else None
 
+    @property
+    def lost_directory(self) -> bool:
+        """Whether it has stopped because its directory is gone, and its log with it."""
+        return self.state == "stopped" and not self._stopping.is_set() and not self._config.exists()
+
     async def supervise(self) -> None:
         """Keep the sidecar alive until it is drained or ends for good."""
         log = LogFile(self._config.with_name("log"))
@@ -75,7 +80,7 @@ class Child:
             self.state = "stopped"
             why = FINAL_CODES.get(self.exit_code or 0, _end(self.exit_code))
             gone = f"its directory is gone: `outlive members replace {self.name}`"
-            self._say(f"stopped ({why if self._stopping.is_set() or self._config.exists() else gone})")
+            self._say(f"stopped ({gone if self.lost_directory else why})")
         finally:
             self._signal(signal.SIGKILL)
             # A sidecar that was killed may have left some, which the next one would have ended.

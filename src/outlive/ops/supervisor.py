@@ -250,7 +250,7 @@ class Supervisor:
             "starts": child.restarts + 1,
         }
         if child.state != "running":
-            row |= {"state": child.state, "role": None, "app_pid": None}
+            row |= {"state": child.state, "role": None, "app_pid": None, "lost_directory": child.lost_directory}
         elif child.paused:
             row |= {"state": "paused", "role": None}  # others may lead by now
         return row

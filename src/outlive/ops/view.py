@@ -134,6 +134,9 @@ def troubles(rows: Sequence[Row]) -> list[str]:
             lines += [f"{row['name']} does not reach {peer} at {at}" for peer, at in row.get("unreached", {}).items()]
     if 2 * sum(row.get("state") == "stopped" for row in rows) >= len(rows) > 0:
         lines.append(NO_MAJORITY)
+    else:
+        lost = (row["name"] for row in rows if row.get("lost_directory"))
+        lines += [f"{name}'s directory is gone, and its log with it: `outlive members replace {name}`" for name in lost]
     lines += [f"{row['name']}'s service does not come up: {row['why_not_up']}" for row in rows if row.get("why_not_up")]
     if {row["executes"] for row in rows if "executes" in row} == {False}:
         lines.append("the service is not up at any replica: if that lasts, the leader's log says why")

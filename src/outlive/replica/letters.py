@@ -84,5 +84,7 @@ def refusal_for(letter: Letter) -> Outcome:
         "not_deterministic",
         letter.why,
         f"{causes}{changed}writes are refused until you run `outlive deadletter drop {letter.index}`; mend the"
-        " service or ignore the field too, or it will happen again; this attempt was not executed",
+        " service or ignore the field too, or it will happen again; this attempt was not executed: send it again after"
+        " the drop, under the same key; but if this comes with `Idempotency-Replayed: true`, it stays the answer of"
+        " that key, also after the drop, and you need a new one",
     )
