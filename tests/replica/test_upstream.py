@@ -228,23 +228,27 @@ async def test_a_malformed_answer_may_not_go_on_for_ever(service: TinyService) -
 
 
 @pytest.mark.parametrize("ordered", [False, True])
-async def test_what_pythons_own_server_sends_behind_an_answer_is_nobodys(
-    service: TinyService, connect: Connect, ordered: bool
+@pytest.mark.parametrize(
+    ("method", "status", "server"),
+    [(b"GET", 204, b"BaseHTTP/0.6 Python/3.11.7"), (b"DELETE", 204, b"gunicorn"), (b"HEAD", 200, b"any")],
+)
+async def test_a_body_behind_an_answer_that_has_none_is_nobodys(
+    service: TinyService, connect: Connect, ordered: bool, method: bytes, status: int, server: bytes
 ) -> None:
     used: list[asyncio.StreamWriter] = []
 
-    async def body_after_204(request: Request, writer: asyncio.StreamWriter) -> None:
+    async def late_body(request: Request, writer: asyncio.StreamWriter) -> None:
         """That body is late: it comes once the next call has left by the same connection."""
         if used:
             writer.write(http(b"forged" if writer in used else b"true"))
         else:
-            writer.write(b"HTTP/1.1 204 No Content\r\nServer: BaseHTTP/0.6 Python/3.11.7\r\n\r\n")
+            writer.write(b"HTTP/1.1 %d .\r\nServer: %b\r\n\r\n" % (status, server))
         used.append(writer)
 
-    service.answer = body_after_204
+    service.answer = late_body
     one = connect(service)
     one.lets_finish = ordered
-    await ask(one)
+    await ask(one, GET.replace(b"GET", method))
     assert await ask(one) == Outcome(200, b"", b"true")
 
 

@@ -55,6 +55,16 @@ async def test_a_refusal_that_ends_the_connection_is_not_taken_for_the_first_ans
     assert (await Pipeline(connect(service, depth=4)).answered())[0] == (b"a", fate)
 
 
+async def test_nor_for_the_body_of_an_answer_that_has_begun(service: TinyService, connect: Connect) -> None:
+    held = Held()
+    service.answer = held.keep
+    pipeline = Pipeline(connect(service, depth=4))
+    await held.gets(b"a", b"b", b"c", b"d")
+    _, writer = held.waiting[0]
+    writer.write(http(b"ticket").removesuffix(b"ticket") + http(b"Invalid HTTP request received.", 400))
+    assert (await pipeline.answered())[0] == (b"a", Fate.LOST)
+
+
 async def test_no_more_calls_are_on_a_connection_than_its_depth(service: TinyService, connect: Connect) -> None:
     held = Held()
     service.answer = held.keep

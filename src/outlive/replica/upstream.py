@@ -34,6 +34,10 @@ FINISH_SECONDS = 1.0
 _LOOSE_FRAMING = re.compile(rb"^server: .* Python/[0-9.]+\r$", re.IGNORECASE | re.MULTILINE)
 """Python's `http.server` leaves framing to its handlers, so its connections are used once. A body that one has not read
 would begin the next call, and one that it sends with a 204 the next answer."""
+_GUNICORN = re.compile(rb"^server: gunicorn", re.IGNORECASE | re.MULTILINE)
+"""Its older versions, 23 among them, send the body that a handler gives to a 204 or 304, and nothing announces it."""
+_UVICORN_REFUSAL = b"\r\n\r\nInvalid HTTP request received."
+"""How uvicorn's answer ends to a call that it can't parse. It sends that at once, even in the middle of another."""
 
 
 class Fate(enum.Enum):
@@ -58,6 +62,13 @@ class CallFailed(NamedTuple):
 Answer = Outcome | CallFailed
 
 P = TypeVar("P", bound=asyncio.Protocol)
+
+
+def _may_send_more(outcome: Outcome) -> bool:
+    """Say whether this server is known to send bytes after such an answer, which would be taken for the next one."""
+    return bool(
+        _LOOSE_FRAMING.search(outcome.head) or (outcome.status in (204, 304) and _GUNICORN.search(outcome.head))
+    )
 
 
 async def connect(address: tuple[str, int], factory: Callable[[], P]) -> P | CallFailed:
@@ -100,7 +111,7 @@ class Connection(asyncio.Protocol):
         self._sent_body = False
         """The last call had one."""
         self._sent_last = False
-        """No other call may follow here: the service was told so, or is left to finish."""
+        """No other call may follow here: the service was told so, may send too much, or is left to finish."""
 
     @property
     def open(self) -> bool:
@@ -127,6 +138,8 @@ class Connection(asyncio.Protocol):
         self._sent_body = data.find(b"\r\n\r\n") + 4 < len(data)
         if self._sent_body and method in BODILESS_METHODS:
             data, self._sent_last = data.replace(b"\r\n", b"\r\nConnection: close\r\n", 1), True
+        if method == b"HEAD":
+            self._sent_last = True  # some services send the body all the same, which would begin the next answer
         if not self._calls:
             self.moved_at = self._loop.time()
             self._write(data)
@@ -182,6 +195,9 @@ class Connection(asyncio.Protocol):
             # A connection waits in the queue of the listening socket, from which an empty new worker may have taken it.
             self._fail(CallFailed(Fate.LOST, "the service ended before an answer came that is surely its own"))
             return
+        if len(self._calls) > 1 and data.endswith(_UVICORN_REFUSAL):
+            self._fail(CallFailed(Fate.LOST, "the service refused a later call, perhaps in the middle of this answer"))
+            return
         try:
             outcome = self._parser.feed(data)
             while outcome is not None:
@@ -198,7 +214,7 @@ class Connection(asyncio.Protocol):
                 # After a failure many a service closes without saying so (uvicorn): a call sent there would be lost.
                 # Others refuse without reading the body (http.server), and take it for the start of the next call.
                 spoiled = self._sent_last or outcome.status >= (400 if self._sent_body else 500)
-                spoiled = spoiled or bool(_LOOSE_FRAMING.search(outcome.head))
+                spoiled = spoiled or _may_send_more(outcome)
                 ending = (spoiled and len(self._calls) == 1) or not self._parser.keep_alive
                 if ending and self._transport is not None:
                     self._transport.close()
@@ -217,7 +233,7 @@ class Connection(asyncio.Protocol):
     def _may_go_on(self, outcome: Outcome) -> bool:
         if not (self._lets_finish and len(self._calls) == 1):
             return False
-        return bool(_LOOSE_FRAMING.search(outcome.head) and (self._parser.keep_alive or self._parser.take_rest()))
+        return _may_send_more(outcome) and bool(self._parser.keep_alive or self._parser.take_rest())
 
     def _let_finish(self, answer: Answer) -> None:
         self._finishing, self._received_at, self._sent_last = answer, self._loop.time(), True
