@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 from tests.replica.parts import command
 
+from outlive import limits
 from outlive.replica.letters import letter, refusal_for
 from outlive.replica.notes import Cause
 from outlive.types import Command
@@ -50,6 +52,13 @@ def test_writes_are_refused_by_naming_the_request_whose_answers_differ(differing
     assert likely in told["hint"]
     assert "outlive deadletter drop 7" in told["hint"]
     assert "go back to the old version" in told["hint"]
+
+
+def test_a_long_path_does_not_cost_the_stored_refusal_its_code() -> None:
+    long = Command(bytes(16), 0, 0, 0, b"", b"POST", b"POST /%b HTTP/1.1\r\n" % (b"x" * 8000), b"")
+    answer = refusal_for(letter(7, long, "differs", "Set-Cookie"))
+    assert len(answer.head) + len(answer.body) <= limits.REFUSAL_BYTES_KEPT
+    assert re.fullmatch(r".* POST /x+\.\.\.x+: Set-Cookie", json.loads(answer.body)["title"])
 
 
 def test_all_copies_tell_the_same() -> None:

@@ -1,7 +1,8 @@
 """Refusals as problem documents (RFC 9457): what happened, what to do about it, and whether trying again is safe.
 
 `code` is the stable name a program tests; `retryable` says that the request was not executed and may be sent again as
-it is; `title` and `hint` are for people and may change. Nothing a client sent is echoed.
+it is; `title` and `hint` are for people and may change. Nothing a client sent is echoed, but for the method and path
+that `not_deterministic` names.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The delivery loop: every ordered command, in index order, exactly once, on the one lane to the service.
 
 The loop is driven by callbacks rather than a coroutine: the next call goes out from within the callback that brought
-the last answer. State that all replicas share (applied index, agreed time, session table, digest) changes here and
-nowhere else, and is a function of the log and of the service's answers.
+the last answer. State that all replicas share (applied index, agreed time, session table, digest) changes only
+from this loop, and is a function of the log and of the service's answers. `Rulings.remember` does that for notes.
 
 At the ends of some batches, told by `due`, the loop stands still with nothing at the service, so that a snapshot can be
 taken; it goes on at `resume`.

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
+from outlive import limits
 from outlive.protocols.problems import problem
 from outlive.replica.notes import Cause
 from outlive.types import Command, Index, Outcome
@@ -79,12 +80,15 @@ def refusal_for(letter: Letter) -> Outcome:
     likely = _LIKELY.get(letter.differing.split(",")[0].lower(), "clocks, random numbers or ids made by each copy")
     causes = f"the likely cause is {likely}; " if letter.head else ""  # why tells it
     changed = "if the service was changed, go back to the old version first, or a drop accepts what this one does; "
-    return problem(
-        503,
-        "not_deterministic",
-        letter.why,
+    hint = (
         f"{causes}{changed}writes are refused until you run `outlive deadletter drop {letter.index}`; mend the"
         " service or ignore the field too, or it will happen again; this attempt was not executed: send it again after"
         " the drop, under the same key; but if this comes with `Idempotency-Replayed: true`, it stays the answer of"
-        " that key, also after the drop, and you need a new one",
+        " that key, also after the drop, and you need a new one"
     )
+    title = letter.why
+    while True:  # a longer refusal would be stored without its body, and a retry would not get its code
+        refusal = problem(503, "not_deterministic", title, hint)
+        if len(refusal.head) + len(refusal.body) <= limits.REFUSAL_BYTES_KEPT:
+            return refusal
+        title = f"{title[: len(title) // 3]}...{title[-len(title) // 3 :]}"

@@ -15,7 +15,8 @@ A copy reports only what it knows: after a power cut it may have answered comman
 copies know, writes wait, and an operator decides.
 
 A command that was at the service when that ended is only a *suspect*: perhaps somebody killed the service. Suspects are
-tried again alone, by one copy, while the others stand before them. Once one has reported it, the others do so untried.
+tried again alone, by the leader's copy, while the others stand before them. If nothing comes of that, another copy
+joins in every few seconds. Once one has reported a suspect, the others do so untried.
 Until a command is agreed or set aside, it goes through these at one copy:
 
     `_suspects`        it failed here

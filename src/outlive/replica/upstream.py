@@ -329,7 +329,10 @@ class Upstream:
         self.is_dying: Callable[[], bool] = lambda: False
         """Whether the service has died, or is just about to."""
         self.lets_finish = False
-        """A call ends only once the service closes, or is quiet. Cut off, it would stop elsewhere at each copy."""
+        """After an answer that is malformed, or that more may follow, wait until the service closes or is quiet.
+
+        Cut off, its handler would stop elsewhere at each copy.
+        """
         self.single_use = False
         """Each call gets a connection of its own: the service closes kept ones without an answer."""
         self._address = split_address(address)
