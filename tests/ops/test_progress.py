@@ -21,3 +21,7 @@ def test_a_replay_tells_its_rate_and_the_time_left() -> None:
 def test_work_that_starts_over_or_stands_still_promises_no_time() -> None:
     samples = (work_of(None, applied, 5) for applied in (7, 0, 0))
     assert lines(*samples) == ["", "", "replays the log: 0.0 commands/s, 5 left"]
+
+
+def test_what_is_left_is_never_called_nothing() -> None:
+    assert lines(*[Work("fetches a snapshot", "MiB", -0.3, 0.3)] * 2)[-1].endswith(", 1 left")

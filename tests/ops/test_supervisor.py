@@ -156,6 +156,19 @@ def test_a_lone_founder_that_loses_its_disk_begins_no_second_log(start: Callable
     assert start("--replicas", "1", "--fresh").wait(all_in("ready"))
 
 
+def test_a_later_member_that_has_lost_its_disk_is_refused_too(start: Callable[..., Running]) -> None:
+    """If no peer is left to refuse it, it would wait for ever to be added."""
+    run = start("--replicas", "1")
+    run.wait(all_in("ready"))
+    run.ask("/members", "POST")
+    run.wait(all_in("ready"))
+    run.process.send_signal(signal.SIGTERM)
+    assert run.process.wait(30) == 0
+    for name in ("r1", "r2"):
+        shutil.rmtree(run.directory.replica(name))
+    assert start("--replicas", "1").process.wait(15) == 3
+
+
 def test_a_newcomer_inherits_nothing_from_an_earlier_replica_of_its_name(start: Callable[..., Running]) -> None:
     """After a rescue the name may be given again. A `contract` service would tell an index of the other log."""
     run = start("--replicas", "1")

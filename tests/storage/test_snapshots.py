@@ -167,7 +167,7 @@ def test_damage_while_running_is_met_at_the_chunk_it_is_in(store: SnapshotStore,
     flip(snapshot.path, first.length + 5)
     reading = snapshot.service()
     assert next(reading) == STATE[: first.length]
-    with pytest.raises(StorageBroken, match=f"damaged at byte {first.length}"):
+    with pytest.raises(StorageBroken, match=f"damaged after byte {first.length}"):
         next(reading)
     assert store.chunk(second.hash) is None
     assert store.held == ()

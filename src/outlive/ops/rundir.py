@@ -69,7 +69,9 @@ class ClusterInfo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Numbers of the replicas that are kept here now, ascending."""
     epoch: int = 1
     founded: bool = False
-    """All had their data once: who has none now has lost it."""
+    """All founders had their data once: who has none now has lost it."""
+    joined: list[int] = []
+    """The later members of which the same is true."""
     versions: list[Version] = []
     """The version of the service that ran last; empty before the first run."""
     files: str = ""

@@ -70,7 +70,8 @@ def _refuse_lost_data(config: SidecarConfig) -> None:
     if not Path(config.data_dir, MARKER_NAME).exists():
         raise IdentityRefused(
             f"this replica has run before, and its data is gone - {config.data_dir}",
-            f"`outlive members replace r{config.replica}`; if all replicas have lost theirs, start anew with --fresh",
+            f"`outlive members replace r{config.replica}`; if a majority has lost theirs, `outlive members rescue`;"
+            " if all have, start anew with --fresh",
         )
 
 

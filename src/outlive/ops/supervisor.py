@@ -232,7 +232,8 @@ class Supervisor:
         return Child(name, file, self._display, self._shared_port.fileno(), lambda: self._has_run(config.replica))
 
     def _has_run(self, number: int) -> bool:
-        return f"r{number}" in self._heard or (self._cluster.founded and number in self._cluster.founders)
+        earlier = self._cluster.founded if number in self._cluster.founders else number in self._cluster.joined
+        return earlier or f"r{number}" in self._heard
 
     def _row(self, name: str, child: Child) -> dict[str, Any]:
         config = self.configs[name]
@@ -297,10 +298,13 @@ class Supervisor:
         """Write down what the next run has to know."""
         rows, before = self.rows(), self._cluster
         founded = before.founded or self._heard.keys() >= self.children.keys()
+        joined = [number for number in before.members if number not in before.founders and self._has_run(number)]
         all_ready = all(row["state"] == "ready" for row in rows)  # only then has each had its restore
         doubted = any(row.get("log_kept") for row in rows) or (before.snapshots_doubted and not all_ready)
         migrated = before.may_have_migrated or any(map(_may_have_migrated, rows))
-        now = msgspec.structs.replace(before, founded=founded, snapshots_doubted=doubted, may_have_migrated=migrated)
+        now = msgspec.structs.replace(
+            before, founded=founded, joined=joined, snapshots_doubted=doubted, may_have_migrated=migrated
+        )
         if any(row["state"] == "ready" for row in rows):
             now = msgspec.structs.replace(
                 now, contract=self._run.state == "contract", key_scope=self._run.http.key_scope

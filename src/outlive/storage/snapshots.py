@@ -204,7 +204,7 @@ class Snapshot(_Stored):
                 data = file.read(chunk.length)
                 if chunk_hash(data) != chunk.hash:
                     place = file.tell() - len(data)
-                    raise StorageBroken(f"snapshot {self.path.name} is damaged at byte {place}")
+                    raise StorageBroken(f"snapshot {self.path.name} is damaged after byte {place}")
                 yield data
 
 
