@@ -157,6 +157,8 @@ class Reads:
         self._open[read] = None
         self.passing += read.mode is ReadMode.PASS
         if read.mode is ReadMode.LINEARIZABLE:
+            # The barrier lies no earlier, unless a disk was set back. Then the read must not miss what was answered.
+            read.at_least = max(read.at_least, self._agreement.agreed)
             self._barred.append(read)
             self._ask_soon()
         else:

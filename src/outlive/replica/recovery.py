@@ -20,6 +20,7 @@ from typing import Literal
 import structlog
 
 from outlive import limits
+from outlive.errors import LogsDiffer
 from outlive.ordering import Ordering
 from outlive.replica.apply import Applier
 from outlive.replica.heartbeat import Heartbeat
@@ -179,7 +180,8 @@ class Recovery:
         overtaken = asyncio.create_task(self.starter.overtaken.wait())
         hanging = asyncio.create_task(self._hang())
         watching = asyncio.create_task(self._inquest.watch())
-        tasks = (catching_up, dying, failing, differing, overtaken, hanging, watching)
+        refusing = asyncio.create_task(self._refuse_short_log())
+        tasks = (catching_up, dying, failing, differing, overtaken, hanging, watching, refusing)
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
@@ -260,6 +262,20 @@ class Recovery:
         """Return once the service has to be started anew. Not while it has a read, which may just take long."""
         while self.heartbeat is None or not self.heartbeat.hung or self._pool.busy:
             await asyncio.sleep(limits.SWEEP_SECONDS)
+
+    async def _refuse_short_log(self) -> None:
+        """Raise LogsDiffer once it is certain that the log lacks a command that was answered.
+
+        That takes a disk that was set back unnoticed. This copy would wait for the command for ever, and in silence.
+        """
+        while True:
+            answered = self._majority.agreement.agreed
+            await asyncio.sleep(limits.STALL_SECONDS_MAX)
+            if self._ordering.status().last_index < answered:
+                target = await self._barrier()
+                order = self._ordering.status()
+                if order.point >= target and order.last_index < answered:
+                    raise LogsDiffer(f"the log ends at command {order.last_index}, but {answered} was answered")
 
     async def _barrier(self) -> Slot:
         reached: asyncio.Future[Slot] = asyncio.get_running_loop().create_future()
