@@ -65,6 +65,11 @@ async def test_nor_for_the_body_of_an_answer_that_has_begun(service: TinyService
     assert (await pipeline.answered())[0] == (b"a", Fate.LOST)
 
 
+async def test_an_answer_may_say_what_that_refusal_says(service: TinyService, connect: Connect) -> None:
+    service.answer = raw(http(said := b"Invalid HTTP request received."))
+    assert [answer for _, answer in await Pipeline(connect(service, depth=4)).answered()] == [said] * 4
+
+
 async def test_no_more_calls_are_on_a_connection_than_its_depth(service: TinyService, connect: Connect) -> None:
     held = Held()
     service.answer = held.keep

@@ -215,18 +215,21 @@ class Rulings:
         if self._held.at != index:
             self._held = _Since(index, self._loop.time())
             log.warning("standing before a command", index=index)
+        if index in self._mine or index in self._cannot_report:
+            return False
         if self._loop.time() - self._held.began_at < limits.REST_SECONDS:
             return False  # if it ends now, the command before is to blame
-        if self.is_due_for_trial(index) and not self.is_reading():
+        # One that a peer has answered gets more time, so it need not wait for reads.
+        if self._agreement.answered_by_peer(index) or (self._is_my_turn(index) and not self.is_reading()):
             self._trying = index
             return True
         return False
 
     def is_due_for_trial(self, index: Index) -> bool:
-        """Say whether this copy is to try a suspect, or is trying it. Its service gets no reads meanwhile."""
+        """Say whether it is this copy's turn to try a suspect. Its service gets no reads meanwhile."""
         if index not in self._suspects or index in self._mine or index in self._cannot_report:
             return False
-        return self._agreement.answered_by_peer(index) or self._is_my_turn()
+        return self._is_my_turn(index)
 
     def is_suspect(self, index: Index) -> bool:
         """Say whether a command is in question, so that it has to go to the service alone."""
@@ -237,13 +240,13 @@ class Rulings:
         """Whether a command in question is to be tried here, or by another copy first."""
         return bool(self._suspects or self._mine or self._cannot_report) and not self.undecided
 
-    def _is_my_turn(self) -> bool:
+    def _is_my_turn(self, index: Index) -> bool:
         """Suspects are tried by the leader, and if nothing comes of that, by one after the other."""
         if self._ordering.status().role == "leader":
             return True
         members = self._ordering.membership.members
         rank = 1 + (members.index(self._me) if self._me in members else len(members))
-        return self._loop.time() - self._held.began_at > rank * limits.TRIAL_SECONDS
+        return self._held.at == index and self._loop.time() - self._held.began_at > rank * limits.TRIAL_SECONDS
 
     # --- what happened here ------------------------------------------------------------------------------------------
 

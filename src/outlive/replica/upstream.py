@@ -195,7 +195,7 @@ class Connection(asyncio.Protocol):
             # A connection waits in the queue of the listening socket, from which an empty new worker may have taken it.
             self._fail(CallFailed(Fate.LOST, "the service ended before an answer came that is surely its own"))
             return
-        if len(self._calls) > 1 and data.endswith(_UVICORN_REFUSAL):
+        if len(self._calls) > 1 and data.endswith(_UVICORN_REFUSAL) and b"HTTP/1.1 400 " in data:
             self._fail(CallFailed(Fate.LOST, "the service refused a later call, perhaps in the middle of this answer"))
             return
         try:
