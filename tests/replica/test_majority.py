@@ -203,6 +203,19 @@ async def test_copies_that_all_load_do_not_agree_on_refusals(tmp_path: Path) -> 
     await until(lambda: all(view.agreement.confirmed == 2 for view in three.views.values()))
 
 
+async def test_a_command_that_is_left_out_does_not_show_that_the_service_has_loaded(tmp_path: Path) -> None:
+    three, failed = Three(tmp_path, 2), Outcome(500, b"", b"")
+    three.answer(ONE, 1)
+    for me in (TWO, THREE):
+        three.views[me].record(1, command(1), failed, digest_of(failed), more=False)
+    view = three.views[ONE]
+    await until(lambda: view.agreement.left_out(1))
+    view.restart(0, 0, three.orderings[ONE].membership, SessionTable())
+    view.record(1, command(1), failed, view.agreement.left_out(1), more=False)
+    view.record(2, command(2), LOADING, digest_of(LOADING), more=False)
+    assert three.troubles[ONE][-1].why == "503 soon after the start"
+
+
 async def test_a_service_that_refuses_for_long_is_believed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "WARM_UP_SECONDS", 0.0)
     three = Three(tmp_path, 1)

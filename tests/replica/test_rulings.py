@@ -96,6 +96,15 @@ async def test_a_command_that_waited_for_reads_is_tried_alone_before_it_is_blame
     await until(lambda: causes(three) == ["silent"] * 3)
 
 
+async def test_a_follower_takes_no_reads_once_it_may_follow_a_peer_through_a_suspect(three: Three) -> None:
+    """If a read ended its service then, it would blame the command."""
+    rulings = three.views[TWO].rulings
+    rulings.failed(1, "ended")
+    assert not rulings.is_due_for_trial(1)
+    three.answer(ONE, 1)
+    await until(lambda: rulings.is_due_for_trial(1))
+
+
 async def test_a_command_that_hangs_a_majority_is_set_aside_at_once(three: Three) -> None:
     three.answer(THREE, 1)
     for me in (ONE, TWO):

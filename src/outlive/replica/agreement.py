@@ -144,8 +144,7 @@ class Agreement:
         self._scanning: tuple[WrongAnswer, Index] | None = None
         """While a wrong copy executes on to find more to leave out: its first wrong answer, and where it stops."""
         self._differs_at: Index = 0
-        """The first index at which the service, as it stands, is known to have answered otherwise; 0 if there is none.
-        """
+        """From this index on the service's answers do not count, and it is to be rebuilt; 0 if they all count."""
         self._peers: dict[ReplicaId, Peer] = {}
         self._told: Index = 0
         """The last digest that all peers were told."""

@@ -155,6 +155,7 @@ class Waiter:
         self.horizon: Slot | None = None
         """Once applied so far without having met the command, it is proposed again."""
         self.applied_at: Index = 0
+        """Where this copy came to it in the log, be that a repeat. The reply leaves once that much is agreed."""
         self.executed_at: Index = 0
         """Where this copy executed it; 0 if it has not, or gave an earlier answer again."""
         self.reply: Reply | None = None
@@ -400,12 +401,11 @@ class AnswerDesk:
         waiter = self._waiters.get(command.request_id)
         # Another request under the same key may come before ours; it is ours only if it is the same request.
         if waiter is not None and waiter.reply is None and waiter.fingerprint == command.fingerprint:
-            session = self._applier.sessions.find(command.request_id) if applied.replayed else None
-            index = applied.index if session is None else session.index
+            first = self._applier.sessions.find(command.request_id)
+            index = first.index if first and applied.replayed else applied.index
             replayed = applied.replayed or command.seed != waiter.seed
             waiter.reply = Reply(applied.outcome, index, command.request_id, replayed)
             waiter.applied_at, waiter.taken = applied.index, True
-            first = self._applier.sessions.find(command.request_id)
             waiter.executed_at = index if first and first.index == applied.index else 0
             self._outbox.pop(command.request_id, None)
             self._unagreed.append(waiter)

@@ -205,7 +205,8 @@ class Majority:
             self._open.append(Answered(index, command, outcome))
         for retrial in self.rulings.retrials.values():
             retrial.take(index, command, answer)
-        self.serves |= answer not in (SAID_503, NOT_EXECUTED)
+        if not self.serves and command.method and not self.agreement.left_out(index):  # else the service never got it
+            self.serves = answer not in (SAID_503, NOT_EXECUTED)
         in_doubt = surely_failed(answer) and self._may_have_succeeded(index, command)
         if outcome.status >= 500 and self._may_be_loading(index, answer, in_doubt=in_doubt):
             self.agreement.disregard(index)
@@ -343,7 +344,7 @@ class Majority:
         """Have this copy rebuilt, if it may have executed the command at `index`."""
         if self.last_sent() >= index:
             # What this copy says from now on rests on it. What it said before is known, and compared by itself.
-            # So the mark is set where it stands, not at `index`. The rebuild follows whether it is set or not.
+            # So it counts as differing from where it stands, not from `index`.
             self.agreement.disregard(self.agreement.executed)
             self.on_rebuild(Trouble(index, why))
 

@@ -197,7 +197,7 @@ class Recovery:
             else:
                 why = "the service has ended"
                 self._note_end()
-                self._suspect("ended")
+                self._suspect("ended")  # the end was seen before the call failed; `_unbearable_failure` does the same
             self.why_rebuilt = why
             log.warning("service is rebuilt", why=why, applied=self._applier.applied)
         finally:

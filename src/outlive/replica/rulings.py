@@ -229,7 +229,7 @@ class Rulings:
         """Say whether it is this copy's turn to try a suspect. Its service gets no reads meanwhile."""
         if index not in self._suspects or index in self._mine or index in self._cannot_report:
             return False
-        return self._is_my_turn(index)
+        return self._is_my_turn(index) or self._agreement.answered_by_peer(index)
 
     def is_suspect(self, index: Index) -> bool:
         """Say whether a command is in question, so that it has to go to the service alone."""
@@ -259,7 +259,7 @@ class Rulings:
         if first > self._agreement.agreed:
             # It may have been one after that. Tried alone, this one gets through, and then the next is first.
             self._suspects[first] = cause
-        # One that a peer has answered gets more time.
+        # No trial is needed if it hung alone. But one that a peer has answered is tried again: it can be executed.
         slow = alone and cause == "silent" and not self._agreement.answered_by_peer(first)
         elsewhere = any(not report.answer for report in self._reports.get(first, {}).values())
         if first in self._suspects and (tried or slow or elsewhere):
