@@ -204,6 +204,17 @@ async def test_a_leader_whose_admin_listener_is_silent_is_passed_over(run: InPro
     assert (await Changes(run).add())["name"] == "r4"
 
 
+async def test_without_a_majority_nothing_is_begun_and_the_way_out_is_named(run: InProcess) -> None:
+    for name in ("r1", "r2"):
+        await run.stop(name)
+        run.admins[name] = HttpServer(Silent())
+        await run.admins[name].listen(run.configs[name].admin)
+    await until(lambda: run.cluster.hosts[THREE].ordering.status().leader is None)
+    with pytest.raises(Misuse, match=r"no leader is known .*`outlive members rescue`"):
+        await Changes(run).add()
+    assert run.said == ["expect r4", "dismiss r4"]
+
+
 class Silent:
     """An admin listener that never answers."""
 

@@ -171,6 +171,7 @@ async def test_without_a_leader_nothing_is_changed(three: Cluster) -> None:
     await three.start(ONE)
     status, document = await Desk(three.hosts[ONE]).post({"remove": {"replica": 2}})
     assert (status, document["title"]) == (409, "no leader is known")
+    assert "`outlive members rescue`" in document["hint"]
 
 
 async def test_a_replica_that_only_starts_says_so(three: Cluster) -> None:

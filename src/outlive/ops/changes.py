@@ -16,9 +16,10 @@ from outlive import limits
 from outlive.config import SidecarConfig
 from outlive.errors import Misuse, NetworkRefused, OutliveError
 from outlive.ops import client
+from outlive.ops.members import NO_LEADER, NO_LEADER_HINT
 from outlive.strict_toml import suggest
 
-ASK_AGAIN = ("ask again", "no leader is known")
+ASK_AGAIN = ("ask again", NO_LEADER)
 """How the texts of refusals end that are worth another try: nobody leads while leadership is handed over."""
 
 
@@ -126,6 +127,8 @@ class Changes:
 
         Raises Unanswered if the change may be made though nobody says so.
         """
+        if members["leader"] is None:  # a replica that hangs would be asked too, and leave the outcome unknown
+            raise Misuse(NO_LEADER, NO_LEADER_HINT)
         fields = {"If-Match": f'"{members["version"]}"'}
         silence = NetworkRefused("no replica answers", "see how they are with `outlive status`")
         for config in sorted(self._configs(), key=lambda config: f"r{config.replica}" != members["leader"]):

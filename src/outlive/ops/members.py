@@ -25,6 +25,8 @@ from outlive.protocols.requests import Request
 from outlive.types import Outcome, ReplicaId
 
 JSON = b"Content-Type: application/json\r\nCache-Control: no-store\r\n"
+NO_LEADER = "no leader is known"
+NO_LEADER_HINT = "nothing was changed; bring a majority back, or use `outlive members rescue` if it is lost for good"
 
 
 class Newcomer(Struct, frozen=True, forbid_unknown_fields=True):
@@ -128,7 +130,8 @@ class Members:
         return change
 
     def _conflict(self, refusal: str) -> Outcome:
-        return problem(409, "change_refused", refusal, "look at GET /members; nothing was changed")
+        hint = NO_LEADER_HINT if refusal == NO_LEADER else "look at GET /members; nothing was changed"
+        return problem(409, "change_refused", refusal, hint)
 
 
 _HOW = 'POST {"add": {"replica": 4, "address": "10.0.0.4:7100"}} or {"remove": {"replica": 2}}'

@@ -17,6 +17,7 @@ from outlive.errors import Misuse, NetworkRefused, StorageBroken
 from outlive.ops import view
 from outlive.ops.changes import names
 from outlive.ops.compose import founders, identity
+from outlive.ops.members import NO_LEADER, NO_LEADER_HINT
 from outlive.ops.memberships import PAUSE_SECONDS, Cluster, Supervised, Unsupervised
 from outlive.ops.options import Admin, Color, DataDir, Format, Replica, Tls, known_name, run_directory, sidecar_listener
 from outlive.ops.version import Stopped
@@ -66,8 +67,9 @@ def add(
 
 @app.command()
 def remove(replica: Replica, data_dir: DataDir = None, admin: Admin = None, tls: Tls = None) -> None:
-    """Remove a replica for good; its directory stays."""
-    _remove(_cluster(data_dir, admin, tls), replica)
+    """Remove a replica for good; its directory stays. `leader` names the one that leads."""
+    cluster = _cluster(data_dir, admin, tls)
+    _remove(cluster, _named(cluster, replica))
 
 
 @app.command()
@@ -76,6 +78,7 @@ def replace(
 ) -> None:
     """Add a replica, and once it takes clients remove another; print the name of the new one."""
     cluster = _cluster(data_dir, admin, tls, address)
+    replica = _named(cluster, replica)
     if replica not in names(cluster.members()):
         raise Misuse(f"no replica {replica}", f"members are {', '.join(names(cluster.members()))}")
     newcomer = cluster.add()
@@ -139,6 +142,14 @@ def _cluster(data_dir: Path | None, admin: str | None, tls: Path | None, address
         raise Misuse("--tls and --address go with --admin - command line", "leave them out, or give --admin URL")
     at = sidecar_listener(data_dir, admin, tls)
     return Supervised(run_directory(data_dir).living()) if at is None else Unsupervised(at.url, address, at.tls)
+
+
+def _named(cluster: Cluster, replica: str) -> str:
+    if replica != "leader":
+        return replica
+    if (leader := cluster.members()["leader"]) is None:
+        raise Misuse(NO_LEADER, NO_LEADER_HINT)
+    return str(leader)
 
 
 def _wait_vote(cluster: Cluster, newcomer: str) -> None:
