@@ -68,6 +68,8 @@ _FRAMING = {
     "TE after a bare LF": _post(b"A: b\nTransfer-Encoding: chunked", body=b"0\r\n\r\n"),
     "TE after a bare CR": _post(b"A: b\rTransfer-Encoding: chunked", body=b"0\r\n\r\n"),
     "TE spelt with an underscore": _post(b"Transfer_Encoding: chunked", body=b"0\r\n\r\n"),
+    "a method override spelt with dots": _post(b"X.HTTP.Method.Override: DELETE"),
+    "a method override spelt with other signs": _post(b"X~HTTP+Method-Override: DELETE"),
     "a method override spelt with underscores": _post(b"X_HTTP_Method_Override: DELETE"),
     "a method that some take for GET": b"get / HTTP/1.1\r\nHost: a\r\n\r\n",
     "CL spelt with an underscore": _post(b"Content_Length: 5", body=b"12345"),

@@ -45,6 +45,7 @@ _GOOD_REQUEST_LINE = re.compile(_REQUEST_LINE)
 _OTHER_VERSION = re.compile(TOKEN + b" " + _TARGET + rb" HTTP/[0-9]\.[0-9]\r\n")
 _HOST = re.compile(rb"(?:[0-9A-Za-z._~-]++|\[([0-9A-Fa-f:.]++)\])(?::([0-9]{1,5}+))?")
 _PORT_MAX = 65535
+_SIGN = re.compile(rb"[^a-z0-9-]")
 _HOPS = re.compile(rb"[0-9]{1,9}")
 _ABSOLUTE = re.compile(rb"[Hh][Tt][Tt][Pp][Ss]?://([^/?]*+)(.*+)")
 
@@ -188,7 +189,7 @@ class RequestParser:
 
     def _on_head(self, method: bytes, target: bytes, http10: bool, block: bytes) -> Request | Expect | None:
         fields, values = split_fields(block)
-        if len(fields) > self._limits.fields_max or len(values) != len(fields) or b"_" in b"".join(values):
+        if len(fields) > self._limits.fields_max or len(values) != len(fields) or _SIGN.search(b"".join(values)):
             _judge_names(fields, values, self._limits.fields_max)
         if method != method.upper():  # Django would take `get` for GET, which we had ordered
             raise Malformed("the method is not in capitals")
@@ -252,7 +253,8 @@ def _check_request_line(line: bytes) -> None:
 def _judge_names(fields: list[Field], values: dict[bytes, bytes], fields_max: int) -> None:
     """Refuse too many fields, one repeated that must be single, and one that shadows another.
 
-    CGI, WSGI and their kin read `_` in a name as `-`: a name that so turns into one we judge or set is a shadow.
+    CGI, WSGI and their kin read `_` in a name as `-`. PHP reads `.` so too, and some gateways any sign.
+    A name that so turns into one we judge or set is a shadow.
     """
     if len(fields) > fields_max:
         raise Malformed(f"more than {fields_max} fields", "fields_too_large")
@@ -261,9 +263,9 @@ def _judge_names(fields: list[Field], values: dict[bytes, bytes], fields_max: in
         if names.count(name) > 1:
             raise Malformed(f"{name.decode()} is repeated")
     for name in values:
-        meant = name.replace(b"_", b"-")
+        meant = _SIGN.sub(b"-", name)
         if meant != name and (meant in _JUDGED or meant.startswith(INTERNAL)):
-            raise Malformed("a field name with underscores could be taken for another field")
+            raise Malformed("a field name with other signs than hyphens could be taken for another field")
 
 
 def _judge_method(method: bytes, values: dict[bytes, bytes]) -> None:
