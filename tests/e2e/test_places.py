@@ -100,7 +100,7 @@ def test_another_version_does_not_execute_what_the_old_one_answered(clusters: Cl
     assert refused.process.wait(30) == 3
     (line,) = [line for line in refused.log().splitlines() if line.startswith("error:")]
     assert line == (
-        "error: app.py changed since the log here was last used, and what was asked since (requests: 1) would be"
+        "error: app.py changed since the log here was last used, and what was asked since (commands: 1) would be"
         f" executed again by other rules: answered writes could vanish - {cluster.data_dir} - if it answers and"
         " stores them alike, failed ones too, add --keep-log; else have the old version take a last snapshot"
         " (docs/operations.md, A deploy, also if it has no snapshots yet); --fresh drops them"

@@ -7,6 +7,7 @@ import contextlib
 import http.client
 import io
 import json
+import signal
 import subprocess
 import sys
 from contextlib import closing
@@ -233,15 +234,16 @@ def asleep() -> list[psutil.Process]:
     return [process for process, name in family().items() if name == "sleep"]
 
 
-async def test_a_drill_that_is_killed_has_found_nothing(tmp_path: Path) -> None:
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+async def test_a_drill_that_is_killed_has_found_nothing(tmp_path: Path, number: signal.Signals) -> None:
     """By hand, or where memory ends: it goes first."""
     living = drilled(tmp_path, ["sleep", "100"])
     task = asyncio.create_task(drill.perform(living, given(living)))
     await until(asleep)
     stand_in = asleep()[0].parent()
     assert stand_in is not None
-    stand_in.kill()
-    with pytest.raises(ChildProcessError, match="SIGKILL"):
+    stand_in.send_signal(number)
+    with pytest.raises(ChildProcessError, match=number.name):
         await task
 
 

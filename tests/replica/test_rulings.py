@@ -105,6 +105,40 @@ async def test_a_follower_takes_no_reads_once_it_may_follow_a_peer_through_a_sus
     await until(lambda: rulings.is_due_for_trial(1))
 
 
+@pytest.mark.parametrize("fails_late", [False, True])
+async def test_a_copy_tries_what_one_peer_has_answered_though_another_has_reported_it(
+    three: Three, fails_late: bool
+) -> None:
+    one, two, third = (view.rulings for view in three.views.values())
+    for rulings in (one, two) if fails_late else (one, two, third):
+        rulings.failed(1, "ended")
+    await until(lambda: one.admit(1))
+    three.answer(ONE, 1)
+    await until(lambda: two.admit(1) and three.views[THREE].agreement.answered_by_peer(1))
+    two.failed(1, "ended")
+    await until(lambda: third.never_answers(TWO, 1))
+    if fails_late:
+        third.failed(1, "ended")
+    await until(lambda: third.admit(1))
+    assert causes(three) == [None] * 3
+    three.answer(THREE, 1)
+    await until(lambda: three.views[TWO].agreement.agreed == 1)
+
+
+async def test_no_operator_is_called_while_the_replay_has_not_come_to_the_suspect(three: Three) -> None:
+    view = three.views[ONE]
+    for me in three.views:
+        three.answer(me, 1)
+    await until(lambda: view.agreement.agreed == 1)
+    view.rulings.failed(2, "ended")
+    view.restart(0, 0, three.orderings[ONE].membership, SessionTable())
+    for _ in range(20):
+        await asyncio.sleep(limits.UNDECIDED_SECONDS / 10)
+        assert not view.rulings.undecided
+    three.answer(ONE, 1)
+    await until(lambda: view.rulings.undecided == 2)
+
+
 async def test_a_command_that_hangs_a_majority_is_set_aside_at_once(three: Three) -> None:
     three.answer(THREE, 1)
     for me in (ONE, TWO):

@@ -147,7 +147,7 @@ async def test_what_failed_at_living_copies_for_a_moment_is_left_out(drilled: Dr
     assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
 
 
-@pytest.mark.parametrize("status", [500, 0])
+@pytest.mark.parametrize("status", [500, 429, 0])
 async def test_passing_failures_count_though_later_answers_have_pushed_them_out(
     drilled: Drilled, status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -165,6 +165,22 @@ async def test_passing_failures_count_though_later_answers_have_pushed_them_out(
     drilled.errors = {10: 500}
     assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
     assert not troubles
+
+
+@pytest.mark.parametrize("status", [500, 429])
+async def test_a_passing_failure_of_the_stand_in_has_nothing_else_left_out(drilled: Drilled, status: int) -> None:
+    """The living copies kept the 10th before they failed it. The 20th fails once at a stand-in."""
+    troubles = [http(b"", status)]
+
+    async def fail_once_at_20(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"20" and troubles:
+            writer.write(troubles.pop())
+        else:
+            await drilled.service.serve(request, writer)
+
+    drilled.service.answer = fail_once_at_20
+    drilled.errors = {10: 500}
+    assert await drilled.report(ALL) == DrillReport("passed")
 
 
 async def test_a_stand_in_does_not_seem_to_load_if_its_first_command_is_left_out(drilled: Drilled) -> None:

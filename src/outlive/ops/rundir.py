@@ -306,7 +306,7 @@ class RunDirectory:
             bare = [replica.directory.parent.name for replica in replicas if not replica.snapshot()]
             change += f", {' and '.join(bare)} has no sound snapshot" if 0 < len(bare) < len(replicas) else ""
             raise IdentityRefused(
-                f"{change}, and what was asked since (requests: {requests}) would be executed again by other rules:"
+                f"{change}, and what was asked since (commands: {requests}) would be executed again by other rules:"
                 f" answered writes could vanish - {self.path}",
                 "if it answers and stores them alike, failed ones too, add --keep-log; else have the old version take a"
                 " last snapshot (docs/operations.md, A deploy, also if it has no snapshots yet); --fresh drops them",

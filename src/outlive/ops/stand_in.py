@@ -44,7 +44,11 @@ def main(home: Path) -> None:
     config = load_sidecar(home / SETTINGS)
     if config.app.home is not None:
         show_home(Path(config.app.home))
-    report = asyncio.run(_carried_out(config, home / WORK))
+    try:
+        report = asyncio.run(_carried_out(config, home / WORK))
+    except asyncio.CancelledError:  # the service is ended by now; an exit code would count as a failed drill
+        signal.raise_signal(signal.SIGTERM)
+        raise
     (home / REPORT).write_bytes(msgspec.json.encode(report))
 
 

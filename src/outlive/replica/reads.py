@@ -11,7 +11,7 @@ majority agrees on them, unless the client takes a stale one.
 A passed call may wait for reads and commands that the service makes through the front door meanwhile. So it has
 connections of its own, takes no turns, and may have changed something when its answer fails to come. It is refused
 while a command is in question: that is tried alone, or a call that takes long could be what makes it fail. For the
-same reason the copy that tries it serves no reads meanwhile.
+same reason the copy that tries it serves no stale reads meanwhile; others it refuses anyway, since it is not ready.
 """
 
 from __future__ import annotations

@@ -16,7 +16,9 @@ copies know, writes wait, and an operator decides.
 
 A command that was at the service when that ended is only a *suspect*: perhaps somebody killed the service. Suspects are
 tried again alone, by the leader's copy, while the others stand before them. If nothing comes of that, another copy
-joins in every few seconds. Once one has reported a suspect, the others do so untried.
+joins in every few seconds. Once one has reported a suspect, the others do so untried, unless a peer has
+answered it.
+
 Until a command is agreed or set aside, it goes through these at one copy:
 
     `_suspects`        it failed here
@@ -259,11 +261,16 @@ class Rulings:
         if first > self._agreement.agreed:
             # It may have been one after that. Tried alone, this one gets through, and then the next is first.
             self._suspects[first] = cause
-        # No trial is needed if it hung alone. But one that a peer has answered is tried again: it can be executed.
-        slow = alone and cause == "silent" and not self._agreement.answered_by_peer(first)
-        elsewhere = any(not report.answer for report in self._reports.get(first, {}).values())
-        if first in self._suspects and (tried or slow or elsewhere):
+        if first in self._suspects and (tried or self._needs_no_trial(first, hung=alone and cause == "silent")):
             self.report(first, cause)
+
+    def _needs_no_trial(self, index: Index, *, hung: bool = False) -> bool:
+        """Say whether a suspect is reported untried: it `hung` the service alone, or a peer has reported it.
+
+        Never if a peer has answered it. Then it can be executed, and this copy's answer may make the majority.
+        """
+        reported = any(not report.answer for report in self._reports.get(index, {}).values())
+        return (hung or reported) and not self._agreement.answered_by_peer(index)
 
     def report(self, index: Index, cause: Cause, parts: dict[str, bytes] | None = None) -> None:
         """Commit this replica about a command that is not agreed, if it knows how it answered that."""
@@ -339,7 +346,8 @@ class Rulings:
         if isinstance(note, Report):
             self._reports.setdefault(note.index, {}).setdefault(note.replica, note)
             self._judge(note.index)
-            if not note.answer and note.index in self._suspects and note.index != self._trying:
+            waits = note.index in self._suspects and note.index != self._trying
+            if waits and not note.answer and self._needs_no_trial(note.index):
                 self.report(note.index, note.cause)
         elif isinstance(note, SetAside):
             if note.has_retrial:  # also if it is repeated: a copy that starts from a snapshot can't tell the first
@@ -460,7 +468,8 @@ class Rulings:
 
     def _look_for_undecided(self, index: Index, now: float) -> None:
         """Tell of the first command that is not agreed, if it is in question and nothing comes of that for long."""
-        if self._next.at != index or self.of(index) is not None or not self.is_suspect(index):
+        replaying = self._agreement.executed < index - 1  # its trial is yet to come
+        if self._next.at != index or replaying or self.of(index) is not None or not self.is_suspect(index):
             self._next, self.undecided = _Since(index, now), 0
         elif not self.undecided and now - self._next.began_at > limits.UNDECIDED_SECONDS:
             self.undecided = index

@@ -373,7 +373,8 @@ class ChildService:
         code = self._process.returncode
         if code is not None:
             how = f"was ended by {signal_name(-code)}" if code < 0 else f"ended with exit code {code}"
-            return f"it {how}", "its last lines may say why" if code else "keep it in the foreground, as in a container"
+            quiet_end = "keep it in the foreground, as in a container, and have it listen on the port in PORT"
+            return f"it {how}", "its last lines may say why" if code else quiet_end
         if elsewhere:
             why = f"it listens at {elsewhere}, not at {join_address(self._host, self._port)}"
             return why, TELL_PORT

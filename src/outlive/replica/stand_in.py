@@ -335,8 +335,8 @@ async def _told_index(starter: Starter) -> Index:
 
 
 def _keep_failure(failures: dict[Index, Outcome], applied: Applied) -> None:
-    """Remember a 5xx, which large answers after it would push out of the session table."""
-    if applied.outcome.status >= 500 and not applied.replayed:
+    """Remember a 4xx or 5xx, which large answers after it would push out of the session table."""
+    if applied.outcome.status >= 400 and not applied.replayed:
         outcome = applied.outcome
         failures[applied.index] = outcome if outcome == FAILED_BEFORE else Outcome(outcome.status, b"", b"")
 
@@ -401,20 +401,19 @@ async def _like_living(
     """Return a replay in which no passing failure sets the state apart from the living copy's.
 
         a command failed here, and not there      try again: only a failure that comes twice in a row is believed
-        a command failed there, and not here      leave it out, if the state `differs`
+        a command failed there, and not here      after that: leave it out, if the state `differs`
 
     A living copy is rebuilt in the same cases. Otherwise one locked file would stop all writes.
     Raises Misbehaviour if there is no end of that.
     """
-    failed_there, refused = _failed(living), {index for index, outcome in living.items() if outcome.status >= 400}
     left_out = failed_here = frozenset[Index]()
     for _ in range(REPLAYS_MAX):
         replay = await replay_without(left_out)
-        failed = _failed(replay.outcomes)
-        broke_off = {index for index, outcome in replay.outcomes.items() if outcome.status == 502} - refused
-        made_good = failed_there - failed - left_out
-        failed_before, failed_here = failed_here, (failed - failed_there) | broke_off
-        if failed_here <= failed_before and not (made_good and differs(replay.state)):
+        failed_before, failed_here = failed_here, _worse(replay.outcomes, living)
+        if not failed_here <= failed_before:
+            continue
+        made_good = _failed(living) - _failed(replay.outcomes) - left_out
+        if not (made_good and differs(replay.state)):
             return replay
         left_out |= made_good
     raise Misbehaviour(NO_END)
@@ -459,6 +458,13 @@ def _failed(outcomes: Mapping[Index, Outcome]) -> frozenset[Index]:
         if outcome == FAILED_BEFORE
         or (outcome.status >= 500 and outcome.status != 502 and outcome != OUTCOME_FORGOTTEN)
     )
+
+
+def _worse(outcomes: Mapping[Index, Outcome], living: Mapping[Index, Outcome]) -> frozenset[Index]:
+    """Return the commands that went worse than at the `living` copy, as far as its answers are known."""
+    refused = {index for index, outcome in outcomes.items() if 400 <= outcome.status < 500 or outcome.status == 502}
+    refused -= {index for index, outcome in living.items() if outcome.status >= 400}
+    return (_failed(outcomes) - _failed(living)) | refused
 
 
 def not_taken_back(lost: Difference, snapshot: str = "a snapshot") -> DrillReport:
