@@ -55,6 +55,10 @@ class Persisted(NamedTuple):
     seq: int
 
 
+NO_LEADER = "no leader is known"
+"""Why a `Change` is refused where there is nobody to pass it to."""
+
+
 class Change(NamedTuple):
     """A change of membership: `replica`, an id nobody has had, comes and listens at `address`; or it goes for good."""
 

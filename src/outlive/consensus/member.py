@@ -17,6 +17,7 @@ from outlive.consensus import membership as changes
 from outlive.consensus import messages as m
 from outlive.consensus.catchup import CatchUp
 from outlive.consensus.core import (
+    NO_LEADER,
     Change,
     ChangeAnswered,
     ChangeRequested,
@@ -353,7 +354,7 @@ class Member(ABC):
         elif self._election.leader is not None:
             self._out.send((self._election.leader,), query)
         else:
-            self._on_change_answer(self._me, m.ChangeAnswer(self._query, "no leader is known"))
+            self._on_change_answer(self._me, m.ChangeAnswer(self._query, NO_LEADER))
 
     def _on_change_query(self, sender: ReplicaId, message: m.ChangeQuery) -> None:
         asked = self._leader_state.asked

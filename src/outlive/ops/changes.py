@@ -14,9 +14,10 @@ from typing import Any, Protocol
 
 from outlive import limits
 from outlive.config import SidecarConfig
+from outlive.consensus.core import NO_LEADER
 from outlive.errors import Misuse, NetworkRefused, OutliveError
 from outlive.ops import client
-from outlive.ops.members import NO_LEADER, NO_LEADER_HINT
+from outlive.ops.members import NO_LEADER_HINT
 from outlive.strict_toml import suggest
 
 ASK_AGAIN = ("ask again", NO_LEADER)
@@ -125,7 +126,7 @@ class Changes:
     async def _post(self, wish: dict[str, Any], members: Mapping[str, Any]) -> dict[str, Any]:
         """Ask the leader, or whoever else can be reached.
 
-        Raises Unanswered if the change may be made though nobody says so.
+        Raises Misuse if it is refused, and Unanswered if it may be made though nobody says so.
         """
         if members["leader"] is None:  # a replica that hangs would be asked too, and leave the outcome unknown
             raise Misuse(NO_LEADER, NO_LEADER_HINT)

@@ -17,7 +17,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from outlive import limits
-from outlive.consensus.core import Change
+from outlive.consensus.core import NO_LEADER, Change
 from outlive.intercept.connection import Respond
 from outlive.ordering import Ordering
 from outlive.protocols.problems import problem
@@ -25,7 +25,6 @@ from outlive.protocols.requests import Request
 from outlive.types import Outcome, ReplicaId
 
 JSON = b"Content-Type: application/json\r\nCache-Control: no-store\r\n"
-NO_LEADER = "no leader is known"
 NO_LEADER_HINT = "nothing was changed; bring a majority back, or use `outlive members rescue` if it is lost for good"
 
 

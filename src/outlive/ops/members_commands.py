@@ -13,11 +13,12 @@ import msgspec
 import typer
 
 from outlive.config import SidecarConfig, load_sidecar
+from outlive.consensus.core import NO_LEADER
 from outlive.errors import Misuse, NetworkRefused, StorageBroken
 from outlive.ops import view
 from outlive.ops.changes import names
 from outlive.ops.compose import founders, identity
-from outlive.ops.members import NO_LEADER, NO_LEADER_HINT
+from outlive.ops.members import NO_LEADER_HINT
 from outlive.ops.memberships import PAUSE_SECONDS, Cluster, Supervised, Unsupervised
 from outlive.ops.options import Admin, Color, DataDir, Format, Replica, Tls, known_name, run_directory, sidecar_listener
 from outlive.ops.version import Stopped
