@@ -123,7 +123,7 @@ def test_a_service_that_refuses_its_snapshot_keeps_its_log_and_starts_from_it(cl
     deployed = Cluster((*NOTES, *STRICT, "--ids"), noted.cluster.directory, *SNAPSHOTS)
     clusters.started.append(deployed)
     assert deployed.process.wait(30) == 3, "the log would be dropped, and nothing could start"
-    assert "did not take its snapshots back" in deployed.log()
+    assert "the snapshots have failed a restore or a drill" in deployed.log()
 
 
 def test_copies_of_a_service_that_forgets_begin_with_the_log(clusters: Clusters) -> None:

@@ -64,6 +64,18 @@ def test_state_that_no_export_holds_and_nobody_has_read_outlives_a_restart(clust
     assert liked(clusters.start(NOTES, *options)) == b'{"likes": 4}'
 
 
+def test_a_version_that_mends_the_restore_starts_from_the_log(clusters: Clusters) -> None:
+    """No cross-check can tell what snapshots lack which their own version does not take back."""
+    options = ("--snapshot", "http")
+    cluster = clusters.start([*NOTES, "--limit", "1"], *options)
+    assert liked(cluster) == b'{"likes": 2}'
+    deploy = Cluster(NOTES, cluster.directory, *options)
+    clusters.started.append(deploy)
+    assert deploy.process.wait(60) == 3
+    assert "can't take its snapshots back: PUT /snapshot is answered with 413" in deploy.log()
+    assert liked(clusters.start(NOTES, *options, "--keep-log")) == b'{"likes": 4}'
+
+
 def liked(cluster: Cluster) -> bytes:
     with PersistentClient(cluster.urls()) as client:
         *_, answer = (client.write("/like", b"").body for _ in range(2))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -20,7 +21,7 @@ from outlive.replica.samples import ANSWER
 from outlive.storage import Identity
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
-from outlive.types import ReplicaId
+from outlive.types import Base, ReplicaId
 
 INFO = RunInfo(os.getpid(), "c", "http://127.0.0.1:8000", "http://127.0.0.1:9000")
 
@@ -302,6 +303,23 @@ def with_a_snapshot(directory: RunDirectory, version: Version) -> ClusterInfo:
     return cluster
 
 
+@pytest.mark.parametrize(("log_start", "kept"), [(0, [1]), (1, [1]), (2, [2, 1]), (3, [3, 1])])
+def test_only_snapshots_that_the_log_can_stand_in_for_are_retired(
+    tmp_path: Path, log_start: int, kept: list[int]
+) -> None:
+    directory, one = RunDirectory(tmp_path), Version(["one"], {})
+    (replica,) = directory.stopped(cluster := with_a_snapshot(directory, one))
+    with closing(LmdbStore(*replica)) as store:
+        start = Base(log_start, log_start, BALLOT) if log_start else None
+        store.commit([Persist(2, BALLOT, [(2, value(2)), (3, value(3))], 3, None, start)])
+    snapshots = SnapshotStore(replica.directory / "snapshots", cluster.cluster)
+    snapshots.proven = 1
+    for slot in {max(log_start, 2), 3}:
+        made(snapshots, slot, cluster=cluster.cluster, version="two")
+    assert replica.retire_snapshots("two") == (log_start < 3)
+    assert [snapshot.slot for snapshot in replica.held()] == kept
+
+
 @pytest.mark.parametrize("mended", [False, True])
 def test_no_deploy_rests_on_a_snapshot_that_is_known_to_leave_state_out(tmp_path: Path, mended: bool) -> None:
     """A mended version may have been killed before it took one of its own."""
@@ -322,7 +340,7 @@ def test_a_deploy_whose_restore_failed_is_undone_by_running_the_version_before(t
     deployed = directory.admit(with_a_snapshot(directory, one), two, keep_log=keep_log)
     failed = msgspec.structs.replace(deployed, snapshots_doubted=True)
     for refused in (Version(["three"], {}), *([one] if keep_log else [])):
-        with pytest.raises(IdentityRefused, match="did not take its snapshots back"):
+        with pytest.raises(IdentityRefused, match="the snapshots have failed a restore or a drill"):
             directory.admit(failed, refused)
     assert directory.admit(failed, one, keep_log=keep_log).versions == [one]
 

@@ -133,7 +133,7 @@ async def test_a_count_of_reads_is_no_loss(checked: Checked) -> None:
 
 async def test_a_start_that_fails_says_nothing_of_the_export(checked: Checked) -> None:
     report = await checked.report(start=made(checked.store, 1, b"broken"))
-    assert (report.result, report.difference) == ("unclear", None)
+    assert (report.result, report.difference) == ("not_restored", None)
 
 
 async def test_the_paths_of_writes_that_succeeded_are_read_with_their_login(checked: Checked) -> None:

@@ -17,6 +17,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+import structlog
+
 from outlive import limits, registry
 from outlive.addresses import is_loopback, join_address, split_address
 from outlive.config import SidecarConfig, child_environment, route_policy
@@ -43,11 +45,13 @@ from outlive.replica.samples import Samples
 from outlive.replica.service import ChildService, NeighbourService, Service
 from outlive.replica.wiring import Copy, CopyOptions, Saving
 from outlive.storage import Identity, LogStore
-from outlive.storage.snapshots import SnapshotStore, retire
+from outlive.storage.snapshots import WHOLE, SnapshotStore, retire
 from outlive.transport import MeshOptions, StoreFacts, Transport
 from outlive.transport.tls import Credentials, TlsFiles
 from outlive.types import Membership, ReplicaId, founding
 from outlive.wire import MessageCodec
+
+log = structlog.get_logger(room="ops")
 
 ANY_ADDRESS = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "[::]": "[::1]"}
 """Addresses that stand for all of a machine, and how it reaches itself by them."""
@@ -274,8 +278,9 @@ def copy(
     process = service(config, presumed_fresh=founds)
     world = World(lambda: time.time_ns() // 1_000_000, random.SystemRandom())
     kept = saving(config)
-    if kept is None and not order.base.slot:
-        retire(Path(config.data_dir) / "snapshots")
+    if kept is None and not order.base.slot and (old := [*Path(config.data_dir, "snapshots").glob(f"*{WHOLE}")]):
+        retire(old)  # a run without a driver may be the cure for what they lack
+        log.warning("without a driver the log is executed, and old snapshots are moved to snapshots.unused")
     made = Copy(order, mesh, process, options, kept, world, observe)
     if isinstance(process, ChildService):
         made.recovery.can_be_emptied = place(config).uses_state_dir

@@ -30,15 +30,18 @@ SECONDS_MAX = 30.0
 
 def check_snapshots(
     replicas: Sequence[Stopped], version: str, ignored: Sequence[str], note: Callable[[str], None]
-) -> None:
-    """Cross-check the `version` that ran last, unless it has taken no snapshot or is known to leave state out."""
+) -> bool:
+    """Cross-check the `version` that ran last, unless it has taken no snapshot or is known to leave state out.
+
+    Return False if it can't restore its own snapshots. Then nobody can tell what they lack.
+    """
     takers = [one for one in replicas if one.held() and one.held()[0].manifest.version == version]
     if not takers or any(one.misread(version, ignored).found for one in replicas):
-        return
+        return True
     replica = max(takers, key=lambda one: one.held()[0].slot)
     try:
         if (config := _last_config(replica, version, ignored)) is None:
-            return
+            return True
         note("checking the last snapshot against the log")
         report = asyncio.run(_perform(replica, config))
     except TimeoutError:
@@ -49,8 +52,12 @@ def check_snapshots(
         note(f"warning: the snapshots leave state out: {report.why}")
         for one in replicas:
             one.misread(version, ignored).learn(Misread(version, report.difference))
+    elif report.result == "not_restored":
+        note(f"warning: the version that ran last can't take its snapshots back: {report.why}")
+        return False
     elif report.result != "passed":
         note(f"warning: the version that ran last could not be checked against the log: {report.why}")
+    return True
 
 
 def _last_config(replica: Stopped, version: str, ignored: Sequence[str]) -> SidecarConfig | None:

@@ -119,7 +119,7 @@ class Supervisor:
             driver = "directory" if run.state == "directory" else run.snapshot.driver
             directory.refuse_other_driver(cluster, driver, drops_log=not keep_log and cluster.versions[:1] != [version])
             if cluster.versions and driver != "none" and run.snapshot.drill:
-                check_snapshots(directory.stopped(cluster), cluster.versions[0].digest, ignored, note)
+                cluster = self._cross_check(cluster, keep_log=keep_log)
         cluster = directory.admit(cluster, version, keep_log=keep_log, ignored=ignored, contract=contract)
         if cluster.left_at is not None:
             note(f"this data was left at a deploy, and lacks later writes in {directory.path.parent}")
@@ -128,6 +128,15 @@ class Supervisor:
         for warning in directory.warnings:
             note(f"warning: {warning}")
         return cluster
+
+    def _cross_check(self, cluster: ClusterInfo, *, keep_log: bool) -> ClusterInfo:
+        """Keep the next version from starting with snapshots that the last one can't restore."""
+        replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
+        if check_snapshots(replicas, last, self._run.snapshot.ignore, self._display.note):
+            return cluster
+        if keep_log and sum(replica.retire_snapshots(last) for replica in replicas):
+            self._display.note("the log is executed instead, and those snapshots are moved to snapshots.unused")
+        return msgspec.structs.replace(cluster, snapshots_doubted=True)
 
     async def run(self) -> int:
         """Run until stopped; returns the exit code."""

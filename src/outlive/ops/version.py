@@ -31,7 +31,7 @@ from outlive.replica.place import Place
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME, claimed_mode
 from outlive.storage.lmdb import LmdbStore
-from outlive.storage.snapshots import DIRECTORY_NAME, NEW, Snapshot, SnapshotStore
+from outlive.storage.snapshots import DIRECTORY_NAME, NEW, Snapshot, SnapshotStore, retire
 from outlive.types import Batch, Index, Slot
 from outlive.wire import decode_batch
 
@@ -153,6 +153,17 @@ class Stopped(NamedTuple):
         draft.replace(taken)
         fsync_path(place)
         return taken
+
+    def retire_snapshots(self, version: str) -> bool:
+        """Put aside those of a version that the log can stand in for. False if there is none. Raises StorageBroken."""
+        start = self.log_start() if (held := self.held()) else 0
+        usable = [snapshot for snapshot in held if snapshot.slot >= start]
+        needless = [one.path for one in (usable[:-1] if start else usable) if one.manifest.version == version]
+        try:
+            retire(needless)
+        except OSError as error:
+            raise StorageBroken(f"can't be put aside: {error.strerror} - {error.filename}", "make room") from error
+        return bool(needless)
 
     def drop_log(self) -> None:
         """Drop what the newest snapshot stands for, so that nobody can execute it."""

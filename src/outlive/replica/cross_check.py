@@ -22,7 +22,7 @@ from outlive.ordering import Delivered
 from outlive.replica.difference import Difference
 from outlive.replica.samples import place_of
 from outlive.replica.sessions import SessionTable
-from outlive.replica.stand_in import DrillReport, StandIn, not_taken_back
+from outlive.replica.stand_in import DrillReport, NotRestored, StandIn, not_taken_back
 from outlive.storage.snapshots import Snapshot
 from outlive.types import Command, Index
 from outlive.wire import decode_batch
@@ -56,6 +56,8 @@ async def cross_check(
         first = await _differing(stand_in, start, end, log, kinds) if kinds else {}
         # An answer that tells the time differs too, but not in the same way twice.
         second = await _differing(stand_in, start, end, log, kinds) if first else {}
+    except NotRestored as error:
+        return DrillReport("not_restored", str(error))
     except (OutliveError, OSError) as error:
         return DrillReport("unclear", str(error))
     lost = next((place for answers, place in first.items() if answers in second), None)

@@ -62,11 +62,16 @@ INDEX_NOT_STORED = "the last command did not store its index, and a read may hav
 class DrillReport(msgspec.Struct, frozen=True):
     """What a drill found: the snapshot can be used, or can't, or equal commands led to another state."""
 
-    result: Literal["passed", "failed", "parted", "unclear"]
+    result: Literal["passed", "failed", "parted", "unclear", "not_restored"]
+    """Only a cross-check comes to the last: for a drill, that is one more way to fail."""
     why: str = ""
     """Why it failed, or why nothing follows from a difference."""
     difference: Difference | None = None
     """Where states differ that must not, and the likely cause."""
+
+
+class NotRestored(Misbehaviour):
+    """A stand-in did not accept a snapshot."""
 
 
 class Replay(NamedTuple):
@@ -297,7 +302,7 @@ class StandIn:
             if running.done():
                 running.result()
             if restorer.failure:
-                raise Misbehaviour(restorer.failure)
+                raise NotRestored(restorer.failure)
             if applier.applied > furthest:
                 furthest, since = applier.applied, loop.time()
             if loop.time() - since > limits.DRILL_SILENCE_SECONDS_MAX:

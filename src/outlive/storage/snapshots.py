@@ -30,7 +30,7 @@ import os
 import struct
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
 from pathlib import Path
 from typing import NamedTuple
@@ -565,14 +565,16 @@ class SnapshotStore:
                 path.unlink()
 
 
-def retire(directory: Path) -> None:
-    """Put snapshots aside that a run without a driver passes by. It may be the cure for what they lack."""
-    if any(directory.glob(f"*{WHOLE}")):
-        aside = directory.with_suffix(".unused")
+def retire(files: Sequence[Path]) -> None:
+    """Put aside snapshots of one directory, in place of any that were before. The log is executed instead of them."""
+    if files:
+        aside = files[0].parent.with_suffix(".unused")
         remove_tree(aside)
-        directory.rename(aside)
-        fsync_path(directory.parent)
-        log.warning("without a driver the log is executed, and old snapshots are put aside", directory=str(aside))
+        aside.mkdir(mode=0o700)
+        for file in files:
+            file.rename(aside / file.name)
+        for directory in (aside, aside.parent, files[0].parent):
+            fsync_path(directory)
 
 
 def _sealed_in(path: Path) -> bytes:
