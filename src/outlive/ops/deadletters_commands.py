@@ -21,6 +21,7 @@ app = typer.Typer(
 )
 
 Index = Annotated[int, typer.Argument(min=1, help="Its number, as `outlive deadletter list` shows it.")]
+Indices = Annotated[list[int], typer.Argument(min=1, help="Their numbers, as `outlive deadletter list` shows them.")]
 
 
 @app.command("list")
@@ -79,8 +80,8 @@ def retry(
 
 
 @app.command()
-def drop(index: Index, data_dir: DataDir = None, admin: Admin = None, tls: Tls = None) -> None:
-    """Forget the request. If writes are refused because of it, they go on.
+def drop(indices: Indices, data_dir: DataDir = None, admin: Admin = None, tls: Tls = None) -> None:
+    """Forget requests, one after another. If writes are refused because of one, they go on.
 
     Where copies differed, all execute the log again: mend the service first, or stored times and ids change.
 
@@ -89,8 +90,9 @@ def drop(index: Index, data_dir: DataDir = None, admin: Admin = None, tls: Tls =
 
     One that "ends later" was answered. To drop it takes that write back, and later ones may then do something else.
     """
-    answer = _ask(data_dir, admin, tls, f"/{index}/drop", "POST")
-    print(f"{answer['index']}: {answer['done']}", file=sys.stderr)
+    for index in dict.fromkeys(indices):  # a second drop would forget a request that the first has set aside
+        answer = _ask(data_dir, admin, tls, f"/{index}/drop", "POST")
+        print(f"{answer['index']}: {answer['done']}", file=sys.stderr)
 
 
 def _ask(

@@ -79,12 +79,10 @@ def refusal_for(letter: Letter) -> Outcome:
         return problem(502, "set_aside", letter.why, hint)
     likely = _LIKELY.get(letter.differing.split(",")[0].lower(), "clocks, random numbers or ids made by each copy")
     causes = f"the likely cause is {likely}; " if letter.head else ""  # why tells it
-    changed = "if the service was changed, go back to the old version first, or a drop accepts what this one does; "
     hint = (
-        f"{causes}{changed}writes are refused until you run `outlive deadletter drop {letter.index}`; mend the"
-        " service or ignore the field too, or it will happen again; this attempt was not executed: send it again after"
-        " the drop, under the same key; but if this comes with `Idempotency-Replayed: true`, it stays the answer of"
-        " that key, also after the drop, and you need a new one"
+        f"{causes}if the service was changed, go back to the old version, else mend it or ignore the field; writes are"
+        f" refused until you then run `outlive deadletter drop {letter.index}`; this attempt was not executed: send it"
+        " again after the drop, under the same key, or under a new one if this has `Idempotency-Replayed: true`"
     )
     title = letter.why
     while True:  # a longer refusal would be stored without its body, and a retry would not get its code
