@@ -76,6 +76,15 @@ def test_a_version_that_mends_the_restore_starts_from_the_log(clusters: Clusters
     assert liked(clusters.start(NOTES, *options, "--keep-log")) == b'{"likes": 4}'
 
 
+def test_a_setting_that_mends_the_restore_has_the_copies_start_from_the_log(clusters: Clusters, tmp_path: Path) -> None:
+    project = tmp_path / "project"
+    project.mkdir()
+    for mend, likes in (("exit 1", b'{"likes": 2}'), ("", b'{"likes": 4}')):
+        hooks = HOOKS.format(slow=tmp_path / "never").replace("  curl", f"  {mend}\n  curl")
+        (project / "outlive.toml").write_text(hooks)
+        assert liked(clusters.start(NOTES, project=project)) == likes
+
+
 def liked(cluster: Cluster) -> bytes:
     with PersistentClient(cluster.urls()) as client:
         *_, answer = (client.write("/like", b"").body for _ in range(2))

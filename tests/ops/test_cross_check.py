@@ -12,7 +12,9 @@ from tests.replica.parts import batch_of, command
 from tests.storage.made import made
 from tests.storage.spoiling import BALLOT
 
+from outlive.config import RouteConfig, RunConfig, SnapshotConfig, route_policy
 from outlive.consensus.core import Persist
+from outlive.intercept.policy import Mode
 from outlive.ops import compose, cross_check
 from outlive.ops.version import Stopped
 from outlive.replica.sessions import SessionTable
@@ -44,7 +46,7 @@ def left(tmp_path: Path, **settings: object) -> Stopped:
 
 def notes_on(replica: Stopped, *ignored: str) -> list[str]:
     notes: list[str] = []
-    cross_check.check_snapshots([replica], "one", ignored, notes.append)
+    cross_check.check_snapshots([replica], "one", RunConfig(snapshot=SnapshotConfig(ignore=[*ignored])), notes.append)
     assert not (replica.directory / cross_check.NAME).exists()
     return [note for note in notes if note.startswith("warning")]
 
@@ -56,6 +58,25 @@ def test_what_is_found_is_told_once_and_kept_for_the_sidecars(tmp_path: Path) ->
     assert "the snapshots leave state out: a start from a snapshot changes POST /like, its answer" in note
     assert replica.misread("one", ()).found
     assert notes_on(replica) == []
+
+
+@pytest.mark.parametrize(("log_start", "warning"), [(0, "leave state out"), (1, "could not be checked")])
+def test_no_version_is_blamed_for_the_snapshot_of_the_one_before(tmp_path: Path, log_start: int, warning: str) -> None:
+    replica = left(tmp_path)
+    cluster = replica.identity.cluster
+    made(SnapshotStore(replica.directory / "snapshots", cluster), 1, b"no JSON", cluster=cluster, version="zero")
+    with closing(LmdbStore(*replica)) as store:
+        store.commit([Persist(1, BALLOT, (), 2, None, Base(1, 1, BALLOT) if log_start else None)])
+    (note,) = notes_on(replica)
+    assert warning in note
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+def test_no_probe_goes_to_a_route_that_either_run_orders(tmp_path: Path, is_new: bool) -> None:
+    ordered, other = [RouteConfig("/like", "ordered")], [RouteConfig("/**", "stale", ["GET"])]
+    last = msgspec.structs.replace(drilled(tmp_path, NOTES), routes=other if is_new else ordered)
+    config = cross_check._with_exceptions_of(RunConfig(routes=ordered if is_new else other), last)
+    assert route_policy(config.routes).match(b"GET", b"/like").mode is Mode.ORDERED
 
 
 def test_a_service_that_keeps_its_own_state_is_not_checked(tmp_path: Path) -> None:

@@ -333,6 +333,19 @@ def test_no_deploy_rests_on_a_snapshot_that_is_known_to_leave_state_out(tmp_path
     assert directory.admit(cluster, two, ignored=["GET /a"]).versions == [two]
 
 
+def test_no_deploy_hands_on_a_lacking_snapshot_because_the_first_replica_has_a_mended_one(tmp_path: Path) -> None:
+    directory, mended = RunDirectory(tmp_path), Version(["mended"], {})
+    cluster = directory.admit(directory.cluster(3, "sync", "raft"), mended)
+    for replica, version in zip(directory.stopped(cluster), (mended.digest, "lacking", "lacking"), strict=True):
+        with closing(LmdbStore(*replica)) as store:
+            store.commit([Persist(1, BALLOT, [(1, value(1))], 1)])
+        snapshots = SnapshotStore(replica.directory / "snapshots", cluster.cluster)
+        made(snapshots, 1, cluster=cluster.cluster, version=version)
+        replica.misread("lacking", ()).learn(Misread("lacking", Difference("GET /a", ANSWER, "")))
+    with pytest.raises(IdentityRefused, match="leave state out"):
+        directory.admit(cluster, Version(["next"], {}))
+
+
 @pytest.mark.parametrize("keep_log", [False, True])
 def test_a_deploy_whose_restore_failed_is_undone_by_running_the_version_before(tmp_path: Path, keep_log: bool) -> None:
     """Not while the log is there: going back would drop it, and the snapshot may be what is wrong."""

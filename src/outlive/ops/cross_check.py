@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from outlive.config import SidecarConfig, load_sidecar
+from outlive.config import RunConfig, SidecarConfig, load_sidecar
 from outlive.durable import remove_tree
 from outlive.errors import Misuse, OutliveError
 from outlive.ops import drill
@@ -29,21 +29,22 @@ SECONDS_MAX = 30.0
 
 
 def check_snapshots(
-    replicas: Sequence[Stopped], version: str, ignored: Sequence[str], note: Callable[[str], None]
-) -> bool:
-    """Cross-check the `version` that ran last, unless it has taken no snapshot or is known to leave state out.
+    replicas: Sequence[Stopped], version: str, run: RunConfig, note: Callable[[str], None]
+) -> DrillReport | None:
+    """Cross-check the `version` that ran last, before the `run` that comes next, and tell the user what is wrong.
 
-    Return False if it can't restore its own snapshots. Then nobody can tell what they lack.
+    Return None if there is nothing to check: it has taken no snapshot, or is known to leave state out.
     """
+    ignored = run.snapshot.ignore
     takers = [one for one in replicas if one.held() and one.held()[0].manifest.version == version]
     if not takers or any(one.misread(version, ignored).found for one in replicas):
-        return True
+        return None
     replica = max(takers, key=lambda one: one.held()[0].slot)
     try:
-        if (config := _last_config(replica, version, ignored)) is None:
-            return True
+        if (config := _last_config(replica, version)) is None:
+            return None
         note("checking the last snapshot against the log")
-        report = asyncio.run(_perform(replica, config))
+        report = asyncio.run(_perform(replica, _with_exceptions_of(run, config)))
     except TimeoutError:
         report = DrillReport("unclear", f"that takes more than {SECONDS_MAX:.0f} s")
     except (OutliveError, OSError) as error:
@@ -54,13 +55,19 @@ def check_snapshots(
             one.misread(version, ignored).learn(Misread(version, report.difference))
     elif report.result == "not_restored":
         note(f"warning: the version that ran last can't take its snapshots back: {report.why}")
-        return False
     elif report.result != "passed":
         note(f"warning: the version that ran last could not be checked against the log: {report.why}")
-    return True
+    return report
 
 
-def _last_config(replica: Stopped, version: str, ignored: Sequence[str]) -> SidecarConfig | None:
+def _with_exceptions_of(run: RunConfig, last: SidecarConfig) -> SidecarConfig:
+    """Add what the user has said since: which places mean nothing, and which GETs are writes and so no probes."""
+    snapshot = msgspec.structs.replace(last.snapshot, ignore=run.snapshot.ignore)
+    ordered = [route for route in run.routes if route.mode == "ordered"]
+    return msgspec.structs.replace(last, snapshot=snapshot, routes=[*ordered, *last.routes])
+
+
+def _last_config(replica: Stopped, version: str) -> SidecarConfig | None:
     """Return the settings that the replica last ran with; None if they allow no cross-check. Raises Misuse.
 
     A `contract` service goes on from its own state. A `before-N` has no settings until it is run.
@@ -73,7 +80,7 @@ def _last_config(replica: Stopped, version: str, ignored: Sequence[str]) -> Side
         raise Misuse(f"it never ran here, and the settings are those of another version - {file}")
     if Path(config.data_dir).resolve() != replica.directory.resolve():
         raise Misuse(f"the last run was in another directory, which its settings lead to - {file}")
-    return msgspec.structs.replace(config, snapshot=msgspec.structs.replace(config.snapshot, ignore=[*ignored]))
+    return config
 
 
 async def _perform(replica: Stopped, config: SidecarConfig) -> DrillReport:

@@ -273,10 +273,15 @@ class RunDirectory:
         return cluster
 
     def _refuse_if_lacking(self, cluster: ClusterInfo, change: str, ignored: Sequence[str]) -> None:
-        """Raise IdentityRefused if the version that took the newest snapshot is known to leave state out."""
+        """Raise IdentityRefused if the newest snapshot of any replica is known to leave state out.
+
+        Two versions may have taken one at the same index, and the deploy hands on what most replicas have.
+        """
         replicas = self.stopped(cluster)
-        taken_by = self._earlier_version(cluster) or cluster.versions[0].digest
-        if found := next(filter(None, (replica.misread(taken_by, ignored).found for replica in replicas)), None):
+        newest = filter(None, (replica.snapshot() for replica in replicas))
+        takers = {snapshot.manifest.version or cluster.versions[0].digest for snapshot in newest}
+        known = (one.misread(by, ignored).found for by in takers or [cluster.versions[0].digest] for one in replicas)
+        if found := next(filter(None, known), None):
             raise IdentityRefused(
                 f"{change}, and the snapshots leave state out: {not_taken_back(found.read).why} - {self.path}",
                 "first mend only the export of that version, run it with --keep-log, and write once; it gets back what"

@@ -80,6 +80,8 @@ async def _cross_checked(stand_in: StandIn, given: Sequence[Snapshot], replica: 
     try:
         if replica.log_start() >= end.slot:
             return DrillReport("passed")  # no write is left to check it by, as after a deploy
+        if start and start.manifest.version != end.manifest.version and not replica.log_start():
+            start = None  # the version that is checked may have passed it over, as one that lacks state
         log = replica.entries(start.slot if start else 0)
     except OutliveError as error:
         return DrillReport("unclear", error.what)

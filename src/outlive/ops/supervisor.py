@@ -117,9 +117,10 @@ class Supervisor:
         keep_log |= bool(run.files)  # by files, nothing that was answered is executed again
         if not run.files:
             driver = "directory" if run.state == "directory" else run.snapshot.driver
-            directory.refuse_other_driver(cluster, driver, drops_log=not keep_log and cluster.versions[:1] != [version])
+            drops_log = not keep_log and cluster.versions[:1] != [version]
+            directory.refuse_other_driver(cluster, driver, drops_log=drops_log)
             if cluster.versions and driver != "none" and run.snapshot.drill:
-                cluster = self._cross_check(cluster, keep_log=keep_log)
+                cluster = self._cross_check(cluster, drops_log=drops_log)
         cluster = directory.admit(cluster, version, keep_log=keep_log, ignored=ignored, contract=contract)
         if cluster.left_at is not None:
             note(f"this data was left at a deploy, and lacks later writes in {directory.path.parent}")
@@ -129,12 +130,13 @@ class Supervisor:
             note(f"warning: {warning}")
         return cluster
 
-    def _cross_check(self, cluster: ClusterInfo, *, keep_log: bool) -> ClusterInfo:
-        """Keep the next version from starting with snapshots that the last one can't restore."""
+    def _cross_check(self, cluster: ClusterInfo, *, drops_log: bool) -> ClusterInfo:
+        """Keep this run from snapshots that the last one can't restore: nobody can tell what they lack."""
         replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
-        if check_snapshots(replicas, last, self._run.snapshot.ignore, self._display.note):
+        report = check_snapshots(replicas, last, self._run, self._display.note)
+        if report is None or report.result != "not_restored":
             return cluster
-        if keep_log and sum(replica.retire_snapshots(last) for replica in replicas):
+        if not drops_log and sum(replica.retire_snapshots(last) for replica in replicas):
             self._display.note("the log is executed instead, and those snapshots are moved to snapshots.unused")
         return msgspec.structs.replace(cluster, snapshots_doubted=True)
 

@@ -17,7 +17,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from outlive.errors import OutliveError
+from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered
 from outlive.replica.difference import Difference
 from outlive.replica.samples import place_of
@@ -69,7 +69,12 @@ async def _differing(
 ) -> dict[object, Difference]:
     """Return the requests that a restart changes, each by what was answered without it and with it."""
     probes = probes_for(kinds)
-    straight = await stand_in.carry_on(start, log, end, probes=probes)
+    try:
+        straight = await stand_in.carry_on(start, log, end, probes=probes)
+    except NotRestored as error:
+        if start is not None and start.manifest.version != end.manifest.version:
+            raise Misbehaviour(f"the snapshot before is another version's, and {error}") from error
+        raise
     restarted = await stand_in.carry_on(start, log, end, probes=probes, restarts=[*restarts_for(kinds), end.index])
     found: dict[object, Difference] = {}
     for index, place in stand_in.misanswered(restarted, straight.outcomes, log).items():
