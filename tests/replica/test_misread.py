@@ -3,10 +3,17 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.storage.made import CLUSTER, made
 
 from outlive.replica.difference import Difference
 from outlive.replica.misread import KeptMisread, Misread
+from outlive.replica.read_back import ReadBack
 from outlive.replica.samples import ANSWER, NO_ANSWER
+from outlive.replica.stand_in import DrillReport
+from outlive.storage.snapshots import SnapshotStore
 
 WRONG = Misread("one", Difference("GET /notes/1", ANSWER, ""))
 
@@ -25,6 +32,17 @@ def test_a_new_version_doubts_the_snapshots_of_the_old_one_and_not_its_own(tmp_p
     KeptMisread(file, "two", []).learn(other)
     mended = KeptMisread(file, "three", [])
     assert [mended.against(version) for version in ("one", "two", "three")] == [WRONG, other, None]
+
+
+@pytest.mark.parametrize(("taken_by", "blamed"), [("one", "this snapshot, or"), ("zero", "the version that runs")])
+def test_the_warning_says_whose_snapshot_showed_it(tmp_path: Path, taken_by: str, blamed: str) -> None:
+    kept = KeptMisread(tmp_path / "misread.json", "one", [])
+    kept.learn(WRONG)
+    unused: Any = None
+    snapshot = made(SnapshotStore(tmp_path / "snapshots", CLUSTER), 1, version=taken_by)
+    report = ReadBack(unused, unused, unused, "one", kept).review(DrillReport("passed"), snapshot)
+    assert report.result == "failed"
+    assert blamed in report.why
 
 
 def test_a_read_without_an_answer_does_not_count(tmp_path: Path) -> None:

@@ -15,6 +15,8 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
+
 from outlive.durable import remove_tree
 from outlive.errors import OutliveError
 from outlive.replica.drill import WORK, Stage
@@ -28,6 +30,7 @@ from outlive.storage.snapshots import Snapshot, SnapshotStore
 GIVEN_BACK = "given-back"
 """A directory beside the snapshot, with what the service gave out."""
 OF_THIS_VERSION = "this snapshot, or another of the same version,"
+OF_THE_RUNNING_VERSION = "a snapshot of the version that runs"
 
 
 class ReadBack(NamedTuple):
@@ -66,7 +69,12 @@ class ReadBack(NamedTuple):
         if report.difference is not None:
             self.misread.learn(Misread(snapshot.manifest.version, report.difference))
         found = self.misread.against(snapshot.manifest.version)
-        return not_taken_back(found.read, OF_THIS_VERSION) if found and report.result == "passed" else report
+        if found is None or report.result != "passed":
+            return report
+        if found.version == snapshot.manifest.version:
+            return not_taken_back(found.read, OF_THIS_VERSION)
+        known = not_taken_back(found.read, OF_THE_RUNNING_VERSION)  # by its export, or by the restore that all share
+        return msgspec.structs.replace(known, why=f"no loss was seen in this one, but {known.why}")
 
 
 class _Expected:
