@@ -325,6 +325,7 @@ class Process:
         self.pid: int | None = None
         self.restarts = 0
         self.restart_wanted = False
+        self.is_proxied = False
         self.tiny = tiny
         self.lives: list[list[bytes]] = []
         """What each life was given, so far."""

@@ -13,7 +13,8 @@ from urllib.parse import urlsplit
 import psutil
 import pytest
 from tests.e2e.harness import Answer, Client, Cluster, PersistentClient, eventually, kill
-from tests.services.harness import UVICORN, Services, is_ready, kill_in_turn, listens, state, states
+from tests.replica.parts import free_address
+from tests.services.harness import UVICORN, Services, ensure, is_ready, kill_in_turn, listens, state, states
 
 from outlive import limits
 
@@ -103,14 +104,43 @@ def test_the_answer_of_the_worker_that_replaced_it_reaches_nobody(services: Serv
     assert ask_across_a_new_worker(tally, "POST").body == b"%d" % (WRITES + 1)
 
 
-def ask_across_a_new_worker(tally: Cluster, method: str) -> Answer:
+BEHIND_NGINX = """
+cat >nginx.conf <<END
+daemon off; master_process off; pid nginx.pid; events {{}}
+http {{
+  access_log off; client_body_temp_path t; proxy_temp_path t; fastcgi_temp_path t; uwsgi_temp_path t; scgi_temp_path t;
+  server {{
+    listen 127.0.0.1:$PORT; location / {{ proxy_pass http://{backend}; }}
+    error_page 502 = @starting; location @starting {{ return 444; }}
+  }}
+}}
+END
+PATH=$PATH:/usr/sbin nginx -e stderr -p "$PWD" -c nginx.conf &
+exec {python} -m gunicorn -w 1 -b {backend} tally:app
+"""
+
+
+@pytest.mark.slow
+def test_nor_does_it_through_a_proxy_whose_connection_outlives_the_worker(services: Services) -> None:
+    ensure("nginx")
+    backend = free_address()
+    command = ("sh", "-c", BEHIND_NGINX.format(backend=backend, python=sys.executable))
+    tally = services.start(command, "--replicas", "1", "--ready", "/", project=services.project("tally.py"))
+    fill(tally, "/")
+    assert ask_across_a_new_worker(tally, "GET", f"http://{backend}").status == 503
+    assert ask_across_a_new_worker(tally, "POST", f"http://{backend}").body == b"%d" % (WRITES + 1)
+
+
+def ask_across_a_new_worker(tally: Cluster, method: str, backend: str = "") -> Answer:
     eventually(lambda: states(tally, "/") == [WRITES] and is_ready(tally.replica("r1")), 20, "the copy is whole")
     replica, path = tally.replica("r1"), "/" + "x" * 1000
-    sidecar, (worker,) = psutil.Process(replica.sidecar_pid), psutil.Process(replica.app_pid).children()
+    sidecar = psutil.Process(replica.sidecar_pid)
+    (worker,) = (child for child in psutil.Process(replica.app_pid).children() if child.name() != "nginx")
     with Client(replica.client_url) as client, ThreadPoolExecutor(1) as pool:
+        assert client.ask("GET", "/").status == 200  # a proxy keeps this connection
         worker.suspend()
         asked = pool.submit(client.ask, method, path)
-        eventually(lambda: unread_bytes(replica.app_url) > len(path), 5, "the call waits")
+        eventually(lambda: unread_bytes(backend or replica.app_url) > len(path), 5, "the call waits")
         sidecar.suspend()
         try:
             kill(worker.pid)

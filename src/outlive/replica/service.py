@@ -64,6 +64,8 @@ class Service(Protocol):
     pid: int | None
     restarts: int
     restart_wanted: bool
+    is_proxied: bool
+    """A watched process listens on another port only, as an application server does behind nginx."""
 
     async def start_fresh(self, prepare: Prepare | None = None, *, anew: bool = False) -> None:
         """Return once the service runs, knows nothing of the past but what `prepare` left it, and is ready.
@@ -121,6 +123,7 @@ class ChildService:
         self.pid: int | None = None
         self.restarts = 0
         self.restart_wanted = False
+        self.is_proxied = False
         self.several_workers = False
         self.why_not_up = ""
         """Why the last start came to nothing, and what to do about it; empty once the service is up."""
@@ -164,6 +167,7 @@ class ChildService:
                 self.several_workers, self.why_not_up = False, ""
                 self._look_for_several(servers)
                 self._servers, self._listeners = servers, places
+                self.is_proxied = self._in_memory and len(places) > len(servers)
                 self._up_at = time.clock_gettime(time.CLOCK_BOOTTIME)
                 return
             self._tell_not_up(attempt, lacking, await self._elsewhere(places))
@@ -401,6 +405,7 @@ class NeighbourService:
         self.pid: int | None = None
         self.restarts = 0
         self.restart_wanted = False
+        self.is_proxied = False
         self._host, self._port = split_address(address)
         self._ready = ready
         self._start_seconds = start_seconds

@@ -87,8 +87,11 @@ async def connect(address: tuple[str, int], factory: Callable[[], P]) -> P | Cal
 class Connection(asyncio.Protocol):
     """One kept-alive connection to the service, with at most `depth` calls on it, answered in order."""
 
-    def __init__(self, http: HttpLimits, depth: int, is_dying: Callable[[], bool], *, lets_finish: bool) -> None:
+    def __init__(
+        self, http: HttpLimits, depth: int, is_dying: Callable[[], bool], *, lets_finish: bool, is_proxied: bool = False
+    ) -> None:
         self._lets_finish = lets_finish
+        self._is_proxied = is_proxied
         self._finishing: Answer | None = None
         """What the call will end in, once the service is done with it. What it still sends is thrown away."""
         self._received_at = 0.0
@@ -191,8 +194,9 @@ class Connection(asyncio.Protocol):
         if self._finishing is not None:
             self._received_at = self._loop.time()
             return
-        if not (self._used or self._parser.started) and self._is_dying():
+        if (self._is_proxied or not self._used) and not self._parser.started and self._is_dying():
             # A connection waits in the queue of the listening socket, from which an empty new worker may have taken it.
+            # One to a proxy outlasts the worker, so any of its answers may be the new one's.
             self._fail(CallFailed(Fate.LOST, "the service ended before an answer came that is surely its own"))
             return
         if len(self._calls) > 1 and data.endswith(_UVICORN_REFUSAL) and b"HTTP/1.1 400 " in data:
@@ -328,6 +332,8 @@ class Upstream:
         """Whether calls get more time: another copy has answered the command, so it is known that they end."""
         self.is_dying: Callable[[], bool] = lambda: False
         """Whether the service has died, or is just about to."""
+        self.is_proxied: Callable[[], bool] = lambda: False
+        """Whether connections lead to a proxy in front of the process with the state."""
         self.lets_finish = False
         """After an answer that is malformed, or that more may follow, wait until the service closes or is quiet.
 
@@ -438,7 +444,14 @@ class Upstream:
             self._loop.call_soon(waiting.done, CallFailed(Fate.NOT_SENT, "too many calls wait for the service"))
 
     async def _connect(self, waiting: _Waiting, resets: int) -> None:
-        new = functools.partial(Connection, self._http, self._depth, self.is_dying, lets_finish=self.lets_finish)
+        new = functools.partial(
+            Connection,
+            self._http,
+            self._depth,
+            self.is_dying,
+            lets_finish=self.lets_finish,
+            is_proxied=self.is_proxied(),
+        )
         connection = await connect(self._address, new)
         task = asyncio.current_task()
         assert task is not None

@@ -34,6 +34,7 @@ class Child:
         self.pid: int | None = None
         self.restarts = 0
         self.restart_wanted = False
+        self.is_proxied = False
         self.program: Program | None = None
         self.kept = State()
         """What it starts with: what was put into its directory while it did not run."""
