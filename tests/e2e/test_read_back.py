@@ -85,6 +85,15 @@ def test_a_setting_that_mends_the_restore_has_the_copies_start_from_the_log(clus
         assert liked(clusters.start(NOTES, project=project)) == likes
 
 
+def test_a_mend_of_the_export_that_does_not_work_is_found_also_after_a_deploy(clusters: Clusters) -> None:
+    """The check must not start from the snapshot that lacks the likes. The command stands for the version."""
+    options = ("--snapshot", "http")
+    write_and_stop(clusters.start([*NOTES, "--limit", "9998"], *options))
+    assert liked(clusters.start([*NOTES, "--limit", "9999"], *options)) == b'{"likes": 2}'
+    write_and_stop(clusters.start(NOTES, *options, "--keep-log"))
+    assert liked(clusters.start(NOTES, *options)) == b'{"likes": 4}'
+
+
 def liked(cluster: Cluster) -> bytes:
     with PersistentClient(cluster.urls()) as client:
         *_, answer = (client.write("/like", b"").body for _ in range(2))

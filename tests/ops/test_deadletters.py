@@ -29,6 +29,8 @@ ME = ReplicaId(1)
 POISON = Call(b"POST", b"POST /poison?token=secret HTTP/1.1\r\nHost: app\r\nContent-Length: 8\r\n", b"password")
 HARMLESS = Call(b"POST", b"POST /orders HTTP/1.1\r\nHost: app\r\nContent-Length: 3\r\n", b"tea")
 
+NOTHING = {"dead_letters": 0, "undecided": 0, "ends_later": False, "writes_refused": None}
+
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -128,7 +130,7 @@ async def desk(host: Host, tmp_path: Path) -> AsyncIterator[Desk]:
 async def test_nothing_was_set_aside(desk: Desk) -> None:
     assert (await desk.submit(HARMLESS)).outcome.status == 200
     assert await desk.rows() == []
-    assert desk.letters.summary() == {"dead_letters": 0, "undecided": 0, "writes_refused": None}
+    assert desk.letters.summary() == NOTHING
 
 
 async def test_the_list_keeps_secrets_and_one_letter_is_shown_whole(desk: Desk) -> None:
@@ -182,7 +184,7 @@ async def test_writes_go_on_once_the_letter_is_dropped_that_stands_for_a_differe
     desk.copy.majority.rulings.tell(Unrepeatable(ME, executed, b"POST /orders HTTP/1.1", "the body"))
     await until(lambda: desk.letters.summary()["dead_letters"])
     why = "The copies of the service differ after POST /orders: the body"
-    assert desk.letters.summary() == {"dead_letters": 1, "undecided": 0, "writes_refused": why}
+    assert desk.letters.summary() == NOTHING | {"dead_letters": 1, "writes_refused": why}
     assert (await desk.submit(HARMLESS)).outcome.status == 503
     assert (await desk.ask(f"POST /deadletters/{executed}/retry"))[1]["code"] == "executed", "once is enough"
     assert (await desk.ask(f"POST /deadletters/{executed}/drop"))[0] == 200
@@ -247,7 +249,7 @@ async def test_an_undecided_command_is_set_aside_by_an_operator(
     desk = Desk(host, tmp_path / "answers", first_life=False)
     await until(lambda: desk.letters.summary()["undecided"])
     await until(lambda: desk.copy.applier.waiting(1))
-    assert desk.letters.summary() == {"dead_letters": 1, "undecided": 1, "writes_refused": None}
+    assert desk.letters.summary() == NOTHING | {"dead_letters": 1, "undecided": 1}
     assert desk.copy.recovery.serves_stale
     (row,) = await desk.rows()
     assert (row["index"], row["request"], row["cause"]) == (1, "POST /poison", "undecided")

@@ -190,3 +190,10 @@ def test_on_a_terminal_the_table_stays_below_the_lines() -> None:
         display.update([READY])
         display.line("r1", b"hello")
     assert out.getvalue().count("leader") >= 2, "drawn again below the line"
+
+
+def test_an_answered_command_that_ends_the_service_later_is_not_called_undecided() -> None:
+    stuck = READY | {"name": "r2", "state": "replaying", "undecided": 5, "ends_later": True}
+    (alone,) = view.troubles([stuck, READY | {"applied": 4}])
+    assert alone.startswith("r2 can't go on: the service ends soon after command 5, which was answered; mend")
+    assert "is in the state of r1;" in view.troubles([stuck, READY | {"applied": 5}])[0]

@@ -91,6 +91,6 @@ async def _perform(replica: Stopped, config: SidecarConfig) -> DrillReport:
         for snapshot in replica.held():
             os.link(snapshot.path, home / WORK / snapshot.path.name)
         async with asyncio.timeout(SECONDS_MAX):
-            return await drill.perform(config, home)
+            return await drill.perform(config, home, is_awaited=True)
     finally:
         remove_tree(home)

@@ -55,6 +55,7 @@ class DeadLetters:
         return {
             "dead_letters": len(letters),
             "undecided": self._awaits_operator,
+            "ends_later": self._rulings.fatal is not None,
             "writes_refused": None if halt is None else halt.why,
         }
 

@@ -67,15 +67,19 @@ def _obstacle(config: SidecarConfig) -> str:
     return "a service in state contract that keeps nothing in $OUTLIVE_STATE_DIR may share its state with a second copy"
 
 
-async def perform(config: SidecarConfig, home: Path) -> DrillReport:
-    """Have a process carry out the drill in `home`. Raises ChildProcessError if that is killed."""
+async def perform(config: SidecarConfig, home: Path, *, is_awaited: bool = False) -> DrillReport:
+    """Have a process carry out the drill in `home`. Raises ChildProcessError if that is killed.
+
+    It gives way to other processes, unless it `is_awaited`: a check that runs out of time finds nothing.
+    """
     (home / SETTINGS).write_text(dump(stand_in_config(config, home)))
     output = home.with_suffix(".log")
     parent = os.getpid()
 
     def before_exec() -> None:
         die_with_parent(signal.SIGTERM, parent)
-        give_way()
+        if not is_awaited:
+            give_way()
 
     # -P: the directory we happen to be in may hold modules with the names of ours.
     command = (sys.executable, "-P", "-m", "outlive.ops.stand_in", str(home))

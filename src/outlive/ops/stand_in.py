@@ -30,6 +30,7 @@ from outlive.replica.drill import WORK, copied_errors, copied_log
 from outlive.replica.read_back import GIVEN_BACK
 from outlive.replica.stand_in import DrillReport, StandIn, carry_out, not_taken_back
 from outlive.storage.snapshots import Snapshot, SnapshotStore
+from outlive.types import Slot
 
 PATIENCE = ("SERVICE_CALL_SECONDS_MAX", "CAPTURE_SECONDS_MAX", "STATE_SILENCE_SECONDS_MAX")
 """Who stands back behind others on a busy machine is slow, and nobody waits for it."""
@@ -76,18 +77,28 @@ async def _carried_out(config: SidecarConfig, work: Path) -> DrillReport:
 async def _cross_checked(stand_in: StandIn, given: Sequence[Snapshot], replica: Stopped) -> DrillReport:
     """The log is read here and not by the run, since a damaged one may kill whoever reads it."""
     end = given[0]
-    start = next((snapshot for snapshot in given if snapshot.index < end.index), None)
     try:
         if replica.log_start() >= end.slot:
             return DrillReport("passed")  # no write is left to check it by, as after a deploy
-        if start and start.manifest.version != end.manifest.version and not replica.log_start():
-            start = None  # the version that is checked may have passed it over, as one that lacks state
+        start = _start_for(end, given, replica.log_start())
         log = replica.entries(start.slot if start else 0)
     except OutliveError as error:
         return DrillReport("unclear", error.what)
     if not log or log[-1].point < end.slot:
         return DrillReport("unclear", "the log here ends before it")
     return await cross_check(stand_in, start, end, log)
+
+
+def _start_for(end: Snapshot, given: Sequence[Snapshot], log_start: Slot) -> Snapshot | None:
+    """Return the snapshot from which `end` is checked; None for the beginning of the log.
+
+    It is the one before, if the same version took it. Another's may lack state, which both stand-ins would then lack
+    too. So they start as far back as the log reaches, as the living copy may have.
+    """
+    earlier = [snapshot for snapshot in given if log_start <= snapshot.slot and snapshot.index < end.index]
+    if earlier and earlier[0].manifest.version == end.manifest.version:
+        return earlier[0]
+    return earlier[-1] if earlier and log_start else None
 
 
 def homes(work: Path) -> re.Pattern[bytes]:

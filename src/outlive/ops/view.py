@@ -122,13 +122,21 @@ def progress(rows: Sequence[Row]) -> list[str]:
     return lines + [f"{row['name']} {row['progress']}" for row in rows if row.get("progress")]
 
 
+def _obstacle(row: Row, rows: Sequence[Row]) -> str:
+    """A command that was answered must not be called undecided: that invites the drop which takes it back."""
+    index = row["undecided"]
+    if not row.get("ends_later"):
+        return f"command {index} is undecided"
+    past = [other["name"] for other in rows if other.get("state") == "ready" and other["applied"] >= index]
+    others = f", and is in the state of {', '.join(past)}" if past else ""
+    return f"the service ends soon after command {index}, which was answered{others}; mend it, and add --keep-log"
+
+
 def troubles(rows: Sequence[Row]) -> list[str]:
     """What an operator has to see to, each in a line."""
     refused = {row["writes_refused"]: None for row in rows if row.get("writes_refused")}
     lines = [f"writes are refused: {why}" for why in refused]
-    lines += [
-        f"{row['name']} can't go on: command {row['undecided']} is undecided" for row in rows if row.get("undecided")
-    ]
+    lines += [f"{row['name']} can't go on: {_obstacle(row, rows)}" for row in rows if row.get("undecided")]
     for row in rows:
         if "starts" not in row:  # a supervisor knows better who is down
             lines += [f"{row['name']} does not reach {peer} at {at}" for peer, at in row.get("unreached", {}).items()]

@@ -15,7 +15,7 @@ from outlive.protocols.requests import Request
 
 _KEY = re.compile(rb'"((?:[\x21\x23-\x5b\x5d-\x7e]|\\["\\])+)"|([\x21\x23-\x2b\x2d-\x5b\x5d-\x7e]+)')
 
-MEANT = "Idempotency-Key is one string of 1 to 256 visible ASCII characters."
+MEANT = "Idempotency-Key is one string of 1 to 256 visible ASCII characters; quote one with a comma."
 
 
 def is_key(request: Request) -> bool:

@@ -4,7 +4,7 @@
     directory   the service's own directory, as a tar archive; put back while the service does not run
     command     one program writes the state to its standard output, another reads it from its standard input
 
-A driver works while nothing is under way to the service, in a thread of its own, and blocks. The state is opaque bytes.
+A driver works while no write is under way to the service, in a thread of its own, and blocks. The state is opaque.
 Where equal states give equal bytes, snapshots of different replicas have chunks in common; the archive sees to that by
 order and metadata that are the same everywhere.
 
