@@ -94,6 +94,11 @@ def test_a_mend_of_the_export_that_does_not_work_is_found_also_after_a_deploy(cl
     assert liked(clusters.start(NOTES, *options)) == b'{"likes": 4}'
 
 
+def test_a_restart_names_copies_whose_last_snapshots_differ(clusters: Clusters) -> None:
+    cluster = restarted(clusters, [*NOTES, "--ids"], "--snapshot", "http")
+    assert "the copies have parted: r2 differs from r1 in /0/id" in cluster.log()
+
+
 def liked(cluster: Cluster) -> bytes:
     with PersistentClient(cluster.urls()) as client:
         *_, answer = (client.write("/like", b"").body for _ in range(2))
@@ -138,6 +143,7 @@ def test_a_start_that_changes_a_row_loses_nothing(clusters: Clusters) -> None:
 
 def test_the_same_rows_in_other_bytes_are_the_same_state(clusters: Clusters) -> None:
     cluster = restarted(clusters, ROWS, "--state", "directory")
+    assert "have parted" not in cluster.log()
     assert rows(cluster) == ["running"] * 3
     assert (cluster.log().count("service restored"), cluster.log().count("can't be restored")) == (3, 0)
 

@@ -308,7 +308,7 @@ class RunDirectory:
         """Raise IdentityRefused unless snapshots stand for all of the log."""
         replicas = self.stopped(cluster)
         if requests := requests_at_stake(replicas):
-            bare = [replica.directory.parent.name for replica in replicas if not replica.snapshot()]
+            bare = [replica.name for replica in replicas if not replica.snapshot()]
             change += f", {' and '.join(bare)} has no sound snapshot" if 0 < len(bare) < len(replicas) else ""
             raise IdentityRefused(
                 f"{change}, and what was asked since (commands: {requests}) would be executed again by other rules:"
@@ -475,7 +475,7 @@ def _earlier_runs(directory: Path) -> Iterator[Path]:
 
 def _replaced(replica: Stopped, source: Stopped, where: Difference, kept: Path) -> str:
     """Most copies may be wrong: one that has parted may have handed its snapshot on to a peer."""
-    name, other = replica.directory.parent.name, source.directory.parent.name
+    name, other = replica.name, source.name
     return f"{name} differed from {other} in {where}, and gets its state: check that; its own is in {kept / name}"
 
 

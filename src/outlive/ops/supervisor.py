@@ -37,13 +37,17 @@ from outlive.ops.mounts import HOME, OWN, may_mount
 from outlive.ops.ports import HOST, PortPlan, ReplicaPorts
 from outlive.ops.project import Project
 from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo
-from outlive.ops.version import Version, replace_project
+from outlive.ops.version import Version, replace_project, where_parted
 from outlive.ops.view import Display
 from outlive.ops.waiting import Waiting
 from outlive.replica.processes import processes_of
 from outlive.strict_toml import dump
 
 NOT_TAKEN = "the replicas go on with the files they have; see `outlive exec`, or add --fresh to begin with yours"
+PARTED_HINT = (
+    "look for a read that changes something, a clock or chance, and mend it by a deploy, which gives all copies one"
+    " state; if the place means nothing, name it with --snapshot-ignore"
+)
 
 
 class Supervisor:
@@ -121,6 +125,8 @@ class Supervisor:
             directory.refuse_other_driver(cluster, driver, drops_log=drops_log)
             if cluster.versions and driver != "none" and run.snapshot.drill:
                 cluster = self._cross_check(cluster, drops_log=drops_log)
+                if not drops_log:  # a deploy makes them equal, and says so
+                    self._warn_if_parted(cluster)
         cluster = directory.admit(cluster, version, keep_log=keep_log, ignored=ignored, contract=contract)
         if cluster.left_at is not None:
             note(f"this data was left at a deploy, and lacks later writes in {directory.path.parent}")
@@ -139,6 +145,13 @@ class Supervisor:
         if not drops_log and sum(replica.retire_snapshots(last) for replica in replicas):
             self._display.note("the log is executed instead, and those snapshots are moved to snapshots.unused")
         return msgspec.structs.replace(cluster, snapshots_doubted=True)
+
+    def _warn_if_parted(self, cluster: ClusterInfo) -> None:
+        try:
+            for difference in where_parted(self._directory.stopped(cluster), self._run.snapshot.ignore):
+                self._display.note(f"warning: the copies have parted: {difference} - {PARTED_HINT}")
+        except (OutliveError, OSError) as error:  # a full disk is no reason not to start
+            self._display.note(f"warning: the last snapshots can't be compared: {error}")
 
     async def run(self) -> int:
         """Run until stopped; returns the exit code."""

@@ -37,6 +37,8 @@ from outlive.wire import decode_batch
 
 NAMES_MAX = 5
 """Changed files that a refusal names."""
+COMPARED_BYTES_MAX = 32 << 20
+"""Larger snapshots are not compared at an ordinary start, for which all clients wait."""
 
 
 class Version(msgspec.Struct, frozen=True):
@@ -67,6 +69,11 @@ class Stopped(NamedTuple):
 
     directory: Path
     identity: Identity
+
+    @property
+    def name(self) -> str:
+        """Of the replica, as in "r1"."""
+        return self.directory.parent.name
 
     def last_request(self) -> Index:
         """Return the index of the last request in the log. A vote counts: it may have been chosen, and answered."""
@@ -269,10 +276,29 @@ def most_alike(replicas: Sequence[Stopped], ignored: Sequence[str]) -> tuple[Sto
     for (one, ours), (other, theirs) in itertools.combinations(held, 2):
         room = one.directory / "comparing"
         empty_directory(room)
-        if (difference := first_difference(ours, theirs, room, ignored)) is not None:
-            differing[one][other] = differing[other][one] = difference
-        remove_tree(room)
+        try:
+            if (difference := first_difference(ours, theirs, room, ignored)) is not None:
+                differing[one][other] = differing[other][one] = difference
+        finally:
+            remove_tree(room)  # it may be what has filled the disk
     return min(differing.items(), key=lambda item: len(item[1]))
+
+
+def where_parted(replicas: Sequence[Stopped], ignored: Sequence[str]) -> list[str]:
+    """Say which copies have taken other last snapshots than most did at the same index. Raises OSError, OutliveError.
+
+    A drill would find that too, but a service with few writes may not have one for months.
+    """
+    newest = {one: held[0] for one in replicas if (held := one.held())}
+    if not newest or any(own.size > COMPARED_BYTES_MAX for own in newest.values()):
+        return []
+    last = max((own.index, own.manifest.version) for own in newest.values())
+    alike = (one for one, own in newest.items() if (own.index, own.manifest.version) == last)
+    holders = [one for one in alike if (sound := one.snapshot()) and sound.hash == newest[one].hash]
+    if len(holders) < 2:
+        return []
+    source, parted = most_alike(holders, ignored)
+    return [f"{one.name} differs from {source.name} in {where}" for one, where in parted.items()]
 
 
 def requests_at_stake(replicas: Sequence[Stopped]) -> int:
