@@ -577,3 +577,14 @@ async def test_only_a_refusal_may_end_by_a_reset(status: int, taken: object) -> 
     connection.data_received(b"HTTP/1.1 %d Any\r\nConnection: close\r\n\r\n" % status)
     connection.connection_lost(ConnectionResetError())
     assert (answers[0].fate if isinstance(answers[0], CallFailed) else answers[0].status) == taken
+
+
+@pytest.mark.parametrize(("is_proxied", "taken"), [(False, 200), (True, Fate.LOST)])
+async def test_a_proxy_may_end_an_answer_in_good_form_whose_worker_has_died(is_proxied: bool, taken: object) -> None:
+    answers: list[upstream.Answer] = []
+    dying = iter((False, True)).__next__
+    connection = upstream.Connection(HttpLimits(), 1, dying, lets_finish=False, is_proxied=is_proxied)
+    connection.call(post(b"a"), b"POST", answers.append)
+    connection.data_received(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n")
+    connection.data_received(b"0\r\n\r\n")
+    assert (answers[0].fate if isinstance(answers[0], CallFailed) else answers[0].status) == taken

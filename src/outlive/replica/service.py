@@ -163,14 +163,20 @@ class ChildService:
             if not lacking:
                 for pid in places if self._in_memory else servers:
                     self._lives.add(pid)
-                self._lives.settle(await asyncio.to_thread(sockets_at, self._port, servers) if self._in_memory else ())
+                behind = {pid: at for pid, at in places.items() if pid not in servers}
+                self._lives.settle(await asyncio.to_thread(self._sockets, servers, behind) if self._in_memory else ())
                 self.several_workers, self.why_not_up = False, ""
                 self._look_for_several(servers)
                 self._servers, self._listeners = servers, places
-                self.is_proxied = self._in_memory and len(places) > len(servers)
+                self.is_proxied = self._in_memory and bool(behind)
                 self._up_at = time.clock_gettime(time.CLOCK_BOOTTIME)
                 return
             self._tell_not_up(attempt, lacking, await self._elsewhere(places))
+
+    def _sockets(self, servers: Sequence[int], behind: Listeners) -> list[str]:
+        """Return the sockets by which requests reach the state: at our port, and those `behind` a proxy. Blocks."""
+        ports = {port for places in behind.values() for _, port in places}
+        return [*sockets_at(self._port, servers), *(path for port in ports for path in sockets_at(port, behind))]
 
     def _look_for_several(self, servers: Sequence[int]) -> None:
         if self._in_memory and not self.several_workers and has_several_workers(servers):

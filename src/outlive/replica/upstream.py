@@ -194,9 +194,9 @@ class Connection(asyncio.Protocol):
         if self._finishing is not None:
             self._received_at = self._loop.time()
             return
-        if (self._is_proxied or not self._used) and not self._parser.started and self._is_dying():
+        if (self._is_proxied or not (self._used or self._parser.started)) and self._is_dying():
             # A connection waits in the queue of the listening socket, from which an empty new worker may have taken it.
-            # One to a proxy outlasts the worker, so any of its answers may be the new one's.
+            # One to a proxy outlasts the worker, so any answer may be the new one's, or cut short and yet look whole.
             self._fail(CallFailed(Fate.LOST, "the service ended before an answer came that is surely its own"))
             return
         if len(self._calls) > 1 and data.endswith(_UVICORN_REFUSAL) and b"HTTP/1.1 400 " in data:
