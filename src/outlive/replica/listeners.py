@@ -109,11 +109,13 @@ def late_children(listeners: Listeners) -> tuple[list[int], list[int]]:
     A worker listens, and has an older sibling. Any other child may be meant to end: one of a process pool has only
     inherited the socket, and Node's cluster module also runs single jobs.
     """
-    workers = [pid for pid, places in siblings(listeners).items() if UNSEEN not in places]
     children: list[psutil.Process] = []
     for pid in listeners:
         with contextlib.suppress(psutil.Error):  # it has ended, which `Lives` tells
-            children += (child for child in psutil.Process(pid).children() if child.pid not in (*listeners, *workers))
+            children += (child for child in psutil.Process(pid).children() if child.pid not in listeners)
+    # Only now: a worker that is born between the two looks would be taken for another child.
+    workers = [pid for pid, places in siblings(listeners).items() if UNSEEN not in places]
+    children = [child for child in children if child.pid not in workers]
     held, places = set().union(*listeners.values()) - {UNSEEN}, listening(child.pid for child in children)
     return workers, [child.pid for child in children if held & places.get(child.pid, set()) or _is_node_worker(child)]
 
