@@ -86,6 +86,8 @@ class ClusterInfo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The service kept its own state when it last served."""
     key_scope: list[str] | None = None
     """The fields that told whose an Idempotency-Key was then; None before that."""
+    restore_settings: list[str] = []
+    """Those that said when and how it was given a snapshot then."""
 
 
 class RunDirectory:

@@ -124,7 +124,7 @@ class Supervisor:
             drops_log = not keep_log and cluster.versions[:1] != [version]
             directory.refuse_other_driver(cluster, driver, drops_log=drops_log)
             if cluster.versions and driver != "none" and run.snapshot.drill:
-                cluster = self._cross_check(cluster, drops_log=drops_log)
+                cluster = self._cross_check(cluster, version, drops_log=drops_log)
                 if not drops_log:  # a deploy makes them equal, and says so
                     self._warn_if_parted(cluster)
         cluster = directory.admit(cluster, version, keep_log=keep_log, ignored=ignored, contract=contract)
@@ -136,13 +136,17 @@ class Supervisor:
             note(f"warning: {warning}")
         return cluster
 
-    def _cross_check(self, cluster: ClusterInfo, *, drops_log: bool) -> ClusterInfo:
-        """Keep this run from snapshots that the last one can't restore: nobody can tell what they lack."""
+    def _cross_check(self, cluster: ClusterInfo, version: Version, *, drops_log: bool) -> ClusterInfo:
+        """Keep this run from snapshots that the last one can't restore: nobody can tell what they lack.
+
+        If nothing has changed, the sidecars fail at them too. They go on from the log then, and status says why.
+        """
         replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
         report = check_snapshots(replicas, last, self._run, self._display.note)
         if report is None or report.result != "not_restored":
             return cluster
-        if not drops_log and sum(replica.retire_snapshots(last) for replica in replicas):
+        may_be_mended = cluster.versions != [version] or cluster.restore_settings != _restore_settings(self._run)
+        if may_be_mended and not drops_log and sum(replica.retire_snapshots(last) for replica in replicas):
             self._display.note("the log is executed instead, and those snapshots are moved to snapshots.unused")
         return msgspec.structs.replace(cluster, snapshots_doubted=True)
 
@@ -330,9 +334,9 @@ class Supervisor:
             before, founded=founded, joined=joined, snapshots_doubted=doubted, may_have_migrated=migrated
         )
         if any(row["state"] == "ready" for row in rows):
-            now = msgspec.structs.replace(
-                now, contract=self._run.state == "contract", key_scope=self._run.http.key_scope
-            )
+            run = self._run
+            now = msgspec.structs.replace(now, contract=run.state == "contract", key_scope=run.http.key_scope)
+            now = msgspec.structs.replace(now, restore_settings=_restore_settings(run))
         if now != before:
             try:
                 self._directory.remember(now)
@@ -352,6 +356,10 @@ class Supervisor:
         except OutliveError:
             silent = "draining" if self._stop.is_set() else "silent"
             self._told[name] = {"state": silent if self._heard.get(name) == child.pid else "starting"}
+
+
+def _restore_settings(run: RunConfig) -> list[str]:
+    return [run.ready, run.snapshot.put, *run.snapshot.restore]
 
 
 def _may_have_migrated(row: dict[str, Any]) -> bool:
