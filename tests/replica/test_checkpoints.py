@@ -353,3 +353,23 @@ async def test_one_that_is_committed_while_others_are_dropped_goes_too(
     await copy.ready(15)
     await until(lambda: not copy.checkpoints.under_way)
     assert not copy.store.held
+
+
+async def test_a_draft_that_is_just_being_opened_at_the_end_is_removed(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    writer, opened, go_on = copy.store.writer, threading.Event(), threading.Event()
+
+    def slowly() -> object:
+        made = writer()
+        opened.set()
+        go_on.wait(10)
+        return made
+
+    monkeypatch.setattr(copy.store, "writer", slowly)
+    copy.run()
+    copy.deliver(*range(1, 16))
+    await until(opened.is_set)
+    asyncio.get_running_loop().call_soon(go_on.set)
+    await copy.checkpoints.close()
+    assert not [*copy.store._directory.glob("*.new")]

@@ -165,7 +165,7 @@ class Checkpoints:
         writer: SnapshotWriter | None = None
         try:
             try:
-                writer = await asyncio.to_thread(self._store.writer)
+                writer = await _new_writer(self._store)
                 service = await asyncio.to_thread(_capture, self._driver, writer)
                 # Only now: a service that closes its database after an answer would disturb the capture.
                 samples = await asyncio.to_thread(self.samples.take, facts.base.index) if self.samples else ()
@@ -200,6 +200,16 @@ class Checkpoints:
             if writer is not None:
                 writer.abandon()  # under the hands of the thread that writes, which fails at that, unheard
             raise
+
+
+async def _new_writer(store: SnapshotStore) -> SnapshotWriter:
+    """Its thread goes on if this is cancelled, and would leave a file open that nobody knows of."""
+    opening = asyncio.create_task(asyncio.to_thread(store.writer))
+    try:
+        return await asyncio.shield(opening)
+    except asyncio.CancelledError:
+        (await opening).abandon()
+        raise
 
 
 def _capture(driver: StateDriver, writer: SnapshotWriter) -> tuple[Chunk, ...]:
