@@ -251,6 +251,7 @@ signal.signal(signal.SIGUSR1, lambda *_: os.fork())
 ready, tell = os.pipe()
 if not os.fork():
     listener = socket.create_server(("127.0.0.1", 0))
+    signal.signal(signal.SIGUSR2, lambda *_: listener.close())
     if os.environ["HAS_WORKER"] and not os.fork():
         signal.pause()
     os.write(tell, b"up")
@@ -259,7 +260,7 @@ if not os.fork():
 os.read(ready, 2)
 http.server.HTTPServer(("127.0.0.1", int(os.environ["PORT"])), http.server.BaseHTTPRequestHandler).serve_forever()
 """
-"""A master on another port than the service's, as uWSGI is behind nginx. At a signal it starts a worker."""
+"""A master on another port than the service's, as uWSGI is behind nginx. Signals add a worker, or close it."""
 
 
 @pytest.mark.parametrize("has_worker", [True, False])
@@ -286,30 +287,16 @@ async def test_a_late_worker_behind_a_proxy_is_watched_or_named(tmp_path: Path, 
         await service.close()
 
 
-RESTARTS_BEHIND_A_PROXY = """
-import http.server, os, signal, socket
-ready, tell = os.pipe()
-if not os.fork():
-    listeners = [socket.create_server(("127.0.0.1", 0))]
-    signal.signal(signal.SIGUSR1, lambda *_: listeners.pop().close())
-    os.write(tell, b"up")
-    while True:
-        signal.pause()
-os.read(ready, 2)
-http.server.HTTPServer(("127.0.0.1", int(os.environ["PORT"])), http.server.BaseHTTPRequestHandler).serve_forever()
-"""
-
-
 async def test_a_server_behind_a_proxy_has_ended_once_it_closes_its_socket(tmp_path: Path) -> None:
     """Its process lives on, and may start another server, which is empty."""
-    address, command = free_address(), [sys.executable, "-c", RESTARTS_BEHIND_A_PROXY]
-    variables = {"PORT": address.rpartition(":")[2]}
+    address, command = free_address(), [sys.executable, "-c", BEHIND_A_PROXY]
+    variables = {"PORT": address.rpartition(":")[2], "HAS_WORKER": ""}
     service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
     try:
         await service.start_fresh()
         assert service.is_proxied
         assert not service.is_dying()
-        psutil.Process(service.pid).children()[0].send_signal(signal.SIGUSR1)
+        psutil.Process(service.pid).children()[0].send_signal(signal.SIGUSR2)
         await until(service.is_dying)
     finally:
         await service.close()

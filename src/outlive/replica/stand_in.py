@@ -254,7 +254,7 @@ class StandIn:
         # Calls get far more time than `call_seconds`: `ops/stand_in.py` raises the limit for this whole process.
         lane = Upstream(self._address, self._http, 1, depth=self._depth)
         pool = Upstream(self._address, self._http, 1)
-        lane.is_dying = self._service.is_dying
+        lane.watch(self._service)
         options = MajorityOptions(wait=False, first_life=True)
         majority = Majority(ALONE, past, Nobody(), room / "answers", lambda: facts.time_ms, lambda: b"", options)
         majority.agreement.exemptions.skipped = left_out

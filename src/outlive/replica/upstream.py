@@ -24,6 +24,7 @@ from outlive import limits
 from outlive.addresses import split_address
 from outlive.protocols.fields import SAFE_METHODS, HttpLimits
 from outlive.protocols.responses import BadResponse, ResponseParser
+from outlive.replica.service import Service
 from outlive.types import Outcome
 
 RESTARTING = "the service is being restarted"
@@ -361,6 +362,10 @@ class Upstream:
         self._queue: deque[_Waiting] = deque()
         self._swept_at = self._loop.time()
         self._sweeper = self._loop.call_later(limits.SERVICE_WATCH_SECONDS, self._sweep)
+
+    def watch(self, service: Service) -> None:
+        """Take no answer that may come from a successor of this service's process."""
+        self.is_dying, self.is_proxied = service.is_dying, lambda: service.is_proxied
 
     def call(
         self, data: bytes, method: bytes, done: Callable[[Answer], None], wanted: Callable[[], bool] = lambda: True

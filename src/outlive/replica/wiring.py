@@ -119,7 +119,7 @@ class Copy:
         off_log = functools.partial(Upstream, address, http, retry_lost=True, events_seconds_max=events_max)
         self.pool, self.passes = off_log(limits.READ_CONNECTIONS_MAX), off_log(options.passes_max)
         for upstream in (self.lane, self.pool, self.passes):
-            upstream.is_dying, upstream.is_proxied = service.is_dying, lambda: service.is_proxied
+            upstream.watch(service)
         self.tunnels = Tunnels(address, http, options.tunnels_max)
         peers = MeshChannel(mesh, Channel.ANSWERS)
         new_id = functools.partial(world.rng.randbytes, ID_BYTES)
