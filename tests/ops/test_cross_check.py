@@ -47,7 +47,7 @@ def left(tmp_path: Path, **settings: object) -> Stopped:
 def notes_on(replica: Stopped, *ignored: str) -> list[str]:
     notes: list[str] = []
     cross_check.check_snapshots([replica], "one", RunConfig(snapshot=SnapshotConfig(ignore=[*ignored])), notes.append)
-    assert not (replica.directory / cross_check.NAME).exists()
+    assert not (replica.directory / cross_check.JOB).exists()
     return [note for note in notes if note.startswith("warning")]
 
 

@@ -159,7 +159,7 @@ async def test_a_drill_by_a_process_of_its_own(tmp_path: Path) -> None:
     for file in own:
         file.parent.mkdir()
         file.touch()
-    found = await drill.perform(living, given(living))
+    found = await drill.perform(living, given(living), "drill")
     assert found == DrillReport("parted", difference=Difference("/3/text", "", INCOMPLETE))
     assert all(file.exists() for file in own), "the living copy works there"
     assert family() == {}
@@ -171,7 +171,7 @@ async def test_a_database_that_lives_on_is_equal_to_one_that_was_put_back(tmp_pa
     home = Path(living.data_dir) / "drill"
     live(tmp_path / "app", SnapshotStore(home / WORK, living.cluster))
     lay_out_log(home)
-    assert await drill.perform(living, home) == DrillReport("passed")
+    assert await drill.perform(living, home, "drill") == DrillReport("passed")
 
 
 def live(state_dir: Path, store: SnapshotStore) -> None:
@@ -201,7 +201,7 @@ def post(host: str, port: str, body: bytes) -> bool:
 
 async def test_it_stands_back_and_ends_with_its_task(tmp_path: Path) -> None:
     living = drilled(tmp_path, ["sleep", "100"])
-    task = asyncio.create_task(drill.perform(living, given(living)))
+    task = asyncio.create_task(drill.perform(living, given(living), "drill"))
     await until(asleep)
     running = family()
     assert {standing(process) for process in running} == {(5, "1000", "5")}
@@ -238,7 +238,7 @@ def asleep() -> list[psutil.Process]:
 async def test_a_drill_that_is_killed_has_found_nothing(tmp_path: Path, number: signal.Signals) -> None:
     """By hand, or where memory ends: it goes first."""
     living = drilled(tmp_path, ["sleep", "100"])
-    task = asyncio.create_task(drill.perform(living, given(living)))
+    task = asyncio.create_task(drill.perform(living, given(living), "drill"))
     await until(asleep)
     stand_in = asleep()[0].parent()
     assert stand_in is not None

@@ -22,8 +22,7 @@ from outlive.replica.drill import WORK
 from outlive.replica.misread import Misread
 from outlive.replica.stand_in import DrillReport
 
-NAME = "cross-check"
-"""Of the stand-in, and of its directory beside the log."""
+JOB: drill.Job = "cross-check"
 SECONDS_MAX = 30.0
 """The start of a run waits so long for the check, and then goes on with a warning."""
 
@@ -84,13 +83,13 @@ def _last_config(replica: Stopped, version: str) -> SidecarConfig | None:
 
 
 async def _perform(replica: Stopped, config: SidecarConfig) -> DrillReport:
-    home = replica.directory / NAME
+    home = replica.directory / JOB
     try:
         remove_tree(home)
         (home / WORK).mkdir(parents=True)
         for snapshot in replica.held():
             os.link(snapshot.path, home / WORK / snapshot.path.name)
         async with asyncio.timeout(SECONDS_MAX):
-            return await drill.perform(config, home, is_awaited=True)
+            return await drill.perform(config, home, JOB)
     finally:
         remove_tree(home)

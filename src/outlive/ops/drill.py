@@ -15,6 +15,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import Literal
 
 import msgspec
 
@@ -30,6 +31,8 @@ from outlive.replica.processes import signal_name
 from outlive.replica.stand_in import DrillReport
 from outlive.strict_toml import dump
 
+Job = Literal["drill", "read-back", "cross-check"]
+"""What a stand-in is started for. Each job has a directory of that name beside the replica's log."""
 SETTINGS, REPORT = "stand-in.toml", "report.json"
 _BEFORE_A_PORT = "|".join(
     (
@@ -50,13 +53,13 @@ def why_not(config: SidecarConfig) -> str:
     return "" if config.app.place else "without app.place, a second copy would write where the living one does"
 
 
-def stage(config: SidecarConfig, name: str) -> Stage | None:
-    """Where this replica's stand-ins of that name run, if it can have any.
+def stage(config: SidecarConfig, job: Job) -> Stage | None:
+    """Where this replica's stand-ins for that job run, if it can have any.
 
-    They are told the name: a service that finds its state by the replica's name must not find a living copy's.
+    They are named after the job: a service that finds its state by the replica's name must not find a living copy's.
     """
-    home = Path(config.data_dir) / name
-    return None if why_not(config) else Stage(home, lambda: perform(config, home), lambda: _obstacle(config))
+    home = Path(config.data_dir) / job
+    return None if why_not(config) else Stage(home, lambda: perform(config, home, job), lambda: _obstacle(config))
 
 
 def _obstacle(config: SidecarConfig) -> str:
@@ -67,10 +70,10 @@ def _obstacle(config: SidecarConfig) -> str:
     return "a service in state contract that keeps nothing in $OUTLIVE_STATE_DIR may share its state with a second copy"
 
 
-async def perform(config: SidecarConfig, home: Path, *, is_awaited: bool = False) -> DrillReport:
-    """Have a process carry out the drill in `home`. Raises ChildProcessError if that is killed.
+async def perform(config: SidecarConfig, home: Path, job: Job) -> DrillReport:
+    """Have a process carry out the job in `home`. Raises ChildProcessError if that is killed.
 
-    It gives way to other processes, unless it `is_awaited`: a check that runs out of time finds nothing.
+    It gives way to other processes, except in a cross-check: one that runs out of time finds nothing.
     """
     (home / SETTINGS).write_text(dump(stand_in_config(config, home)))
     output = home.with_suffix(".log")
@@ -78,11 +81,11 @@ async def perform(config: SidecarConfig, home: Path, *, is_awaited: bool = False
 
     def before_exec() -> None:
         die_with_parent(signal.SIGTERM, parent)
-        if not is_awaited:
+        if job != "cross-check":
             give_way()
 
     # -P: the directory we happen to be in may hold modules with the names of ours.
-    command = (sys.executable, "-P", "-m", "outlive.ops.stand_in", str(home))
+    command = (sys.executable, "-P", "-m", "outlive.ops.stand_in", job, str(home))
     with output.open("wb") as file:
         child = await asyncio.create_subprocess_exec(
             *command,

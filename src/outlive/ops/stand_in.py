@@ -1,8 +1,10 @@
-"""The process of a restore drill.
+"""The process that runs a stand-in: `python -m outlive.ops.stand_in JOB HOME`.
 
-Run as `python -m outlive.ops.stand_in HOME`. It finds there the settings of a stand-in, and in `work/` two snapshots
-and the log from the first on; it leaves a report. For a read-back it only compares a snapshot with what was given back.
-For a cross-check it finds all snapshots of a replica that does not run, and reads that one's log.
+It finds the stand-in's settings in HOME, and leaves a report there. What it finds in `HOME/work` depends on the job:
+
+    drill         two snapshots, and the log from the first on
+    read-back     a snapshot, and what the service gave back after it was restored from that
+    cross-check   all snapshots of a replica that does not run; it reads that replica's own log
 """
 
 from __future__ import annotations
@@ -21,8 +23,7 @@ from outlive import limits
 from outlive.config import SidecarConfig, load_sidecar
 from outlive.errors import OutliveError
 from outlive.ops import compose
-from outlive.ops.cross_check import NAME
-from outlive.ops.drill import REPORT, SETTINGS
+from outlive.ops.drill import REPORT, SETTINGS, Job
 from outlive.ops.mounts import show_home
 from outlive.ops.version import Stopped
 from outlive.replica.cross_check import cross_check
@@ -36,9 +37,9 @@ PATIENCE = ("SERVICE_CALL_SECONDS_MAX", "CAPTURE_SECONDS_MAX", "STATE_SILENCE_SE
 """Who stands back behind others on a busy machine is slow, and nobody waits for it."""
 
 
-def main(home: Path) -> None:
-    """Carry out the drill in `home`."""
-    if home.name != NAME:  # a cross-check opens a replica's own log
+def main(job: Job, home: Path) -> None:
+    """Carry out the job in `home`."""
+    if job != "cross-check":  # which opens a replica's own log
         os.fsync = lambda fd: None  # nothing here has to survive, and the log of the living copy needs the disk
     for patience in PATIENCE:
         setattr(limits, patience, limits.DRILL_SILENCE_SECONDS_MAX)
@@ -46,14 +47,14 @@ def main(home: Path) -> None:
     if config.app.home is not None:
         show_home(Path(config.app.home))
     try:
-        report = asyncio.run(_carried_out(config, home / WORK))
+        report = asyncio.run(_carried_out(job, config, home / WORK))
     except asyncio.CancelledError:  # the service is ended by now; an exit code would count as a failed drill
         signal.raise_signal(signal.SIGTERM)
         raise
     (home / REPORT).write_bytes(msgspec.json.encode(report))
 
 
-async def _carried_out(config: SidecarConfig, work: Path) -> DrillReport:
+async def _carried_out(job: Job, config: SidecarConfig, work: Path) -> DrillReport:
     task = asyncio.current_task()
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
@@ -65,10 +66,10 @@ async def _carried_out(config: SidecarConfig, work: Path) -> DrillReport:
     http, samples = compose.http_limits(config), compose.samples(config)
     stand_in = StandIn(work, service, driver, address, http, config.state, samples, depth, ignored, homes(work))
     given = SnapshotStore(work, config.cluster).held
-    if back := SnapshotStore(work / GIVEN_BACK, config.cluster).held:
-        lost = stand_in.between(given[0], back[0])
+    if job == "read-back":
+        lost = stand_in.between(given[0], SnapshotStore(work / GIVEN_BACK, config.cluster).held[0])
         return not_taken_back(lost) if lost else DrillReport("passed")
-    if work.parent.name == NAME:
+    if job == "cross-check":
         return await _cross_checked(stand_in, given, Stopped(work.parents[1], compose.identity(config)))
     end, start = given  # newest first
     return await carry_out(stand_in, start, end, copied_log(work), copied_errors(work))
@@ -109,4 +110,4 @@ def homes(work: Path) -> re.Pattern[bytes]:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    main(msgspec.convert(sys.argv[1], Job), Path(sys.argv[2]))
