@@ -159,7 +159,7 @@ def test_a_contract_copy_that_has_lost_a_write_is_found_and_gets_it_back(cluster
     noted.cluster.settled()
     for number in (1, 2):  # so any two copies differ, whichever the next drill compares
         with contextlib.closing(sqlite3.connect(noted.cluster.data_dir / f"r{number}/app/notes.db")) as files, files:
-            files.execute("UPDATE notes SET text = '' WHERE rowid = ?", (number,))
+            files.execute("UPDATE notes SET text = ? WHERE rowid = 1", (f"lost at r{number}",))
     refusal = json.loads(noted.until_refused().body)
     assert "/text of its state" in refusal["title"]
     (index,) = re.findall(r"deadletter drop (\d+)", refusal["hint"])
