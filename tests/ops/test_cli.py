@@ -178,18 +178,18 @@ def test_completion_knows_the_replicas(home: Path) -> None:
     assert done.stdout.split() == ["r1", "r2", "r3"], done.stderr
 
 
-def test_a_sidecar_does_not_load_the_command_line() -> None:
-    """It runs for months beside every replica."""
+def test_a_sidecar_loads_only_what_it_needs() -> None:
+    """It runs for months beside every replica, and clients may wait for its start."""
     script = (
         "import sys; sys.argv = ['outlive', 'sidecar', '--config', 'none.toml', '--has-run']\n"
-        "import outlive.ops.cli, outlive.ops.sidecar, atexit, json\n"
-        "unwanted = lambda: [name for name in ('typer', 'outlive.ops.commands') if name in sys.modules]\n"
-        "atexit.register(lambda: print(json.dumps(unwanted())))\n"
+        "import outlive.ops.cli, atexit, json\n"
+        "names = 'outlive.ops.sidecar', 'typer', 'outlive.ops.commands', 'outlive.ops.by_files'\n"
+        "atexit.register(lambda: print(json.dumps([name for name in names if name in sys.modules])))\n"
         "outlive.ops.cli.main()"
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)
     assert done.returncode == 2
-    assert json.loads(done.stdout) == []
+    assert json.loads(done.stdout) == ["outlive.ops.sidecar"]
 
 
 @pytest.mark.parametrize("arguments", [["--version"], ["sidecar", "--config", "none.toml"]])

@@ -29,7 +29,6 @@ from outlive.errors import Broken, IdentityRefused, OutliveError
 from outlive.intercept.server import HttpServer
 from outlive.ops import compose
 from outlive.ops.admin import Admin, commit_latency
-from outlive.ops.by_files import ByFiles
 from outlive.ops.by_requests import ByRequests
 from outlive.ops.members import Members
 from outlive.ops.mounts import show_home
@@ -103,6 +102,8 @@ class Sidecar:
             observe = commit_latency(self._metrics)
             self._way = ByRequests(config, self.ordering, self.mesh, descriptors, self._turned.set, observe)
         else:
+            from outlive.ops.by_files import ByFiles  # a sixth of all that a sidecar loads
+
             self._way = ByFiles(
                 config, config.files, self.ordering, self.mesh, self._turned.set, lambda: bool(quorum.there)
             )
