@@ -13,7 +13,8 @@ import structlog
 
 from outlive.addresses import is_loopback, join_address
 from outlive.files.open_files import descriptors, is_hidden
-from outlive.replica.listeners import UNSEEN, listening, shares_port
+from outlive.replica.listeners import UNSEEN, listening
+from outlive.replica.strangers import Strangers
 
 log = structlog.get_logger(room="files")
 
@@ -43,7 +44,7 @@ class Warnings:
 
     def check(self, pids: Collection[int]) -> None:
         """Look at these processes. Blocks for some milliseconds."""
-        if SHARED_PORT not in self._named and shares_port(self._port, pids):
+        if SHARED_PORT not in self._named and Strangers(self._port, lambda: pids).found():
             log.error(SHARED_PORT, port=self._port, hint="end that program, and turn SO_REUSEPORT off in the service")
             self._named.add(SHARED_PORT)
         if len(self._named) >= NAMED_MAX:

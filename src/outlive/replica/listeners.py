@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import glob
-import itertools
 import os
 from collections.abc import Collection, Iterable, Mapping
 
@@ -57,29 +56,6 @@ def sockets_at(port: int, pids: Iterable[int]) -> list[str]:
     return found
 
 
-def shares_port(port: int, pids: Collection[int]) -> bool:
-    """Say whether somebody else listens where these processes do, as SO_REUSEPORT allows. Blocks.
-
-    The kernel is asked twice, so that a socket that they have just opened or closed is not taken for a stranger's.
-    """
-    before = _listeners_at(port)
-    ours = {_target(path) for path in sockets_at(port, pids)} if len(before) > 1 else set()
-    places = {place for socket, place in before.items() if socket in ours}
-    others = {socket for socket, place in before.items() if place in places and socket not in ours}
-    return bool(others and others & _listeners_at(port).keys())
-
-
-def _listeners_at(port: int) -> dict[str, str]:
-    """Return all sockets that listen at a port, each with its address as the kernel writes it (proc_net_tcp(5))."""
-    found: dict[str, str] = {}
-    for table in glob.glob("/proc/net/tcp*"):
-        with open(table) as lines:
-            rows = map(str.split, itertools.islice(lines, 1, None))
-            listeners = itertools.takewhile(lambda row: row[3] == "0A", rows)  # they come first
-            found |= {f"socket:[{row[9]}]": row[1] for row in listeners if row[1].endswith(f":{port:04X}")}
-    return found
-
-
 def has_several_workers(servers: Collection[int]) -> bool:
     """Say whether two of these processes were started by the same one."""
     return len({_stat(pid)[_PARENT] for pid in servers}) < len(servers)
@@ -120,6 +96,12 @@ def late_children(listeners: Listeners) -> tuple[list[int], list[int]]:
     return workers, [child.pid for child in children if held & places.get(child.pid, set()) or _is_node_worker(child)]
 
 
+def late_servers(listeners: Listeners, pids: Iterable[int]) -> list[int]:
+    """Return those of `pids` that listen where none of the known `listeners` does. Blocks."""
+    held = {UNSEEN}.union(*listeners.values())
+    return [pid for pid, places in listening({*pids} - listeners.keys()).items() if places - held]
+
+
 def _is_node_worker(process: psutil.Process) -> bool:
     with contextlib.suppress(psutil.Error):
         return _NODE_WORKER in process.environ()
@@ -156,14 +138,14 @@ class Lives:
         except (FileNotFoundError, ProcessLookupError):
             self.ended.set()
         else:
-            self._loop.add_reader(descriptor, self._end)
+            self._loop.add_reader(descriptor, self.end)
 
     def settle(self, sockets: Iterable[str] = ()) -> None:
         """Take them as they are now: one that replaces itself by another program, or by its own anew, has ended.
 
         So have they once one of these `sockets` is closed: a server that is started again in a thread is as empty.
         """
-        self._sockets = {path: socket for path in sockets if (socket := _target(path)).startswith("socket:")}
+        self._sockets = {path: socket for path in sockets if (socket := target(path)).startswith("socket:")}
         self._stacks = {pid: _read_stat(file)[_STACK] for pid, file in self._stat_files.items()}
 
     def any_dying(self) -> bool:
@@ -171,16 +153,16 @@ class Lives:
         stats = {pid: _read_stat(file) for pid, file in self._stat_files.items()}
         replaced = any(stats[pid][_STACK] != stack for pid, stack in self._stacks.items())
         if replaced or self._has_lost_socket():
-            self._end()
+            self.end()
         return self.ended.is_set() or any(map(_is_dying, stats.values()))
 
     def _has_lost_socket(self) -> bool:
         """Say whether none of them holds a socket any more. A launcher may close its own copy, and that is no end."""
         for path, socket in [*self._sockets.items()]:
-            if _target(path) != socket:
+            if target(path) != socket:
                 del self._sockets[path]
                 descriptors = (one for pid in self._descriptors for one in glob.iglob(f"/proc/{pid}/fd/*"))
-                holder = next((one for one in descriptors if _target(one) == socket), None)
+                holder = next((one for one in descriptors if target(one) == socket), None)
                 if holder is None:
                     return True
                 self._sockets[holder] = socket
@@ -197,12 +179,14 @@ class Lives:
             self._loop.remove_reader(descriptor)
             os.close(descriptor)
 
-    def _end(self) -> None:
+    def end(self) -> None:
+        """Take them for ended."""
         self.close()
         self.ended.set()
 
 
-def _target(descriptor: str) -> str:
+def target(descriptor: str) -> str:
+    """Return what a descriptor in /proc leads to."""
     try:
         return os.readlink(descriptor)
     except OSError:  # it is closed

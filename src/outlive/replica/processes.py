@@ -252,6 +252,11 @@ def _of_threads(pid: int, name: str) -> Iterator[bytes]:
                 yield Path(f"/proc/{pid}/task/{thread}/{name}").read_bytes()
 
 
+def is_busy(pid: int) -> bool:
+    """Say whether a thread of a process runs, would if it could, or waits for the disk."""
+    return any(_state(status) in b"RD" for status in _of_threads(pid, "stat"))
+
+
 def signal_name(number: int) -> str:
     """Return what a signal is called. Most real-time signals have only a number."""
     return next((known.name for known in signal.Signals if known == number), f"signal {number}")

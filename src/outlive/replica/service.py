@@ -28,9 +28,9 @@ from typing import Protocol
 import structlog
 
 from outlive import limits
-from outlive.addresses import Address, join_address, split_address
+from outlive.addresses import join_address, split_address
 from outlive.errors import Misuse, NetworkRefused
-from outlive.replica.heartbeat import LOOK_SECONDS, lack, listens
+from outlive.replica.heartbeat import ASK_SECONDS, LOOK_SECONDS, lack, listens
 from outlive.replica.listeners import (
     UNSEEN,
     Listeners,
@@ -38,11 +38,13 @@ from outlive.replica.listeners import (
     has_late_sibling,
     has_several_workers,
     late_children,
+    late_servers,
     listening,
     sockets_at,
 )
 from outlive.replica.place import Place
-from outlive.replica.processes import MARK, Processes, signal_name
+from outlive.replica.processes import MARK, Processes, is_busy, signal_name
+from outlive.replica.strangers import Strangers, listening_sockets
 
 log = structlog.get_logger(room="replica")
 
@@ -52,6 +54,10 @@ UNWATCHED = "a process that may be a worker came after the service was up, and i
 START_WORKER = "if it holds state in memory, give --ready a path that only the worker answers"
 TELL_PORT = "have it read HOST and PORT, or give it {port} in its command"
 STRANGER = "somebody else listens on its port"
+SHARED_PORT = "somebody else listens on a port of the service, and may have got some of its requests"
+OWN_PORTS = "end that process; if it is another copy, give each its own ports"
+BACKEND_SECONDS_MAX = 10.0
+"""How long a start waits for busy processes to listen. Some never do."""
 LATE_WORKER_SECONDS = 0.25
 """How often a service is looked at for workers that it has started since it came up."""
 Prepare = Callable[[], Awaitable[None]]
@@ -146,6 +152,8 @@ class ChildService:
         """The processes that listened on the service's port when it came up."""
         self._listeners: Listeners = {}
         """Those that listened anywhere, as an application server does behind nginx."""
+        self._strangers: list[Strangers] = []
+        """For each port by which requests reach the state."""
         self._told_unwatched = False
         self._up_at = 0.0
 
@@ -155,28 +163,45 @@ class ChildService:
             await self._back_off()
             await self._start(prepare, anew=anew)
             lacking = await self._comes_up(attempt)
-            places = await self._listening()
-            servers = [pid for pid in places if {port for _, port in places[pid]} & {self._port, UNSEEN[1]}]
-            if not lacking and not servers:
+            may_be_loading = self._in_memory and not lacking and not self._ready
+            places = await (self._listening_once_loaded() if may_be_loading else self._listening())
+            if not lacking and not self._at_our_port(places):
                 lacking = STRANGER
                 await self._reap()
             if not lacking:
-                for pid in places if self._in_memory else servers:
-                    self._lives.add(pid)
-                behind = {pid: at for pid, at in places.items() if pid not in servers}
-                self._lives.settle(await asyncio.to_thread(self._sockets, servers, behind) if self._in_memory else ())
-                self.several_workers, self.why_not_up = False, ""
-                self._look_for_several(servers)
-                self._servers, self._listeners = servers, places
-                self.is_proxied = self._in_memory and bool(behind)
-                self._up_at = time.clock_gettime(time.CLOCK_BOOTTIME)
+                await self._watch(places)
                 return
             self._tell_not_up(attempt, lacking, await self._elsewhere(places))
 
-    def _sockets(self, servers: Sequence[int], behind: Listeners) -> list[str]:
-        """Return the sockets by which requests reach the state: at our port, and those `behind` a proxy. Blocks."""
-        ports = {port for places in behind.values() for _, port in places}
-        return [*sockets_at(self._port, servers), *(path for port in ports for path in sockets_at(port, behind))]
+    def _at_our_port(self, places: Listeners) -> list[int]:
+        return [pid for pid in places if {port for _, port in places[pid]} & {self._port, UNSEEN[1]}]
+
+    async def _listening_once_loaded(self) -> Listeners:
+        """Return who listens once no process is busy but those at our port: nginx is up before what is behind it."""
+        loop = asyncio.get_running_loop()
+        until = loop.time() + min(BACKEND_SECONDS_MAX, self._start_seconds)
+        while True:
+            busy = {*filter(is_busy, self._processes.started())}
+            places = await self._listening()
+            if not places or busy <= {*self._at_our_port(places)} or loop.time() > until:
+                return places
+            await asyncio.sleep(ASK_SECONDS)
+
+    async def _watch(self, places: Listeners) -> None:
+        """Take those that listen now for the service."""
+        servers = self._at_our_port(places)
+        behind = {pid: at for pid, at in places.items() if pid not in servers and self._in_memory}
+        for pid in (*servers, *behind):
+            self._lives.add(pid)
+        holders = {port: [*behind] for at in behind.values() for _, port in at} | {self._port: servers}
+        holders = holders if self._in_memory else {}
+        sockets = (path for port, pids in holders.items() for path in sockets_at(port, pids))
+        self._lives.settle(await asyncio.to_thread(list, sockets))
+        self._strangers = [Strangers(port, self._processes.started) for port in holders]
+        self.several_workers, self.why_not_up = False, ""
+        self._look_for_several(servers)
+        self._servers, self._listeners, self.is_proxied = servers, places, bool(behind)
+        self._up_at = time.clock_gettime(time.CLOCK_BOOTTIME)
 
     def _look_for_several(self, servers: Sequence[int]) -> None:
         if self._in_memory and not self.several_workers and has_several_workers(servers):
@@ -190,7 +215,7 @@ class ChildService:
             async with asyncio.timeout(limits.SERVICE_EXIT_GRACE_SECONDS):
                 await self._process.wait()
 
-    async def _listening(self) -> dict[int, set[Address]]:
+    async def _listening(self) -> Listeners:
         assert self._process is not None
         return await asyncio.to_thread(listening, {self._process.pid, *self._processes.pids()})
 
@@ -219,8 +244,13 @@ class ChildService:
         return self._lives.ended.is_set()
 
     def is_dying(self) -> bool:
-        """Say whether one of its processes has died, or is just about to."""
-        return self._lives.any_dying()
+        """Say whether one of its processes has died, or is just about to. A stranger on its port is as bad."""
+        if self._lives.any_dying():
+            return True
+        if shared := next((one.port for one in self._strangers if one.found()), None):
+            log.error(SHARED_PORT, port=shared, hint=OWN_PORTS)
+            self._lives.end()
+        return shared is not None
 
     def has_new_worker(self) -> bool:
         """Say whether a worker has come that was not there from the start. Blocks."""
@@ -228,7 +258,7 @@ class ChildService:
 
     async def wait_ended(self) -> None:
         """Return once the process has died, or another that held the service's socket."""
-        lives, seen = self._lives, deque[set[int]](maxlen=2)
+        lives, seen = self._lives, deque[set[int | str]](maxlen=2)
         while self.watches_late_workers and self._process is not None and not lives.ended.is_set():
             with contextlib.suppress(OSError):  # descriptors may have run out: the next look tries again
                 seen.append(await self._watch_late_workers(lives, seen))
@@ -238,15 +268,17 @@ class ChildService:
         if self._process is not None:
             await lives.ended.wait()
 
-    async def _watch_late_workers(self, lives: Lives, seen: Sequence[set[int]]) -> set[int]:
-        """Look for workers unless the processes are those `seen` twice before, and return those that there are.
+    async def _watch_late_workers(self, lives: Lives, seen: Sequence[set[int | str]]) -> set[int | str]:
+        """Look for workers unless processes and sockets are those `seen` twice before; return those that there are.
 
         At the first look, a new one may not have become its own program yet.
         """
-        now = {*self._processes.started()}
+        pids = self._processes.started()
+        now: set[int | str] = {*pids, *(listening_sockets() if {*pids} - self._listeners.keys() else ())}
         if seen.count(now) == 2:
             return now
         late, unwatched = await asyncio.to_thread(late_children, self._listeners)
+        unwatched += await asyncio.to_thread(late_servers, self._listeners, {*pids} - {*late})
         if lives is self._lives and self._process is not None and not lives.ended.is_set():
             for pid in late:
                 lives.add(pid)
@@ -266,7 +298,7 @@ class ChildService:
             await asyncio.to_thread(self._processes.kill)
             await self._process.wait()
         self._lives.close()
-        self._process, self.pid = None, None
+        self._process, self.pid, self._strangers = None, None, []
 
     async def close(self) -> None:
         """End the process. It did not fail, so whoever starts it again need not wait."""
@@ -365,7 +397,7 @@ class ChildService:
         elif await listens(self._host, self._port) is False:
             log.warning("nobody listens on the service's port yet", port=self._port, hint=f"if that lasts, {TELL_PORT}")
 
-    async def _elsewhere(self, places: Mapping[int, set[Address]]) -> str:
+    async def _elsewhere(self, places: Listeners) -> str:
         """Name where its processes listen, if it can't be reached at its own address; the port may be the right one."""
         seen = set().union(*places.values()) - {UNSEEN}
         if self._port in {port for _, port in seen} and await listens(self._host, self._port) is not False:
