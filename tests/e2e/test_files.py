@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import os
+import select
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +16,8 @@ from pathlib import Path
 
 import pytest
 from tests.e2e.harness import LOST, Client, Cluster, Clusters, NotSent, eventually
+
+from outlive.replica.service import SHARED_PORT
 
 NOTES = Path(__file__).parents[1] / "files" / "apps" / "notes.py"
 COMMAND = ["env", "--chdir=data", sys.executable, str(NOTES)]
@@ -59,6 +63,20 @@ def test_what_was_answered_outlives_whoever_executes(clusters: Clusters, project
     assert {*told} <= {*notes}
     assert len(notes) == len({*notes}), "nothing is done twice"
     assert [path.name for path in (project / "data").iterdir()] == ["readme"], "nothing of the user's is written to"
+
+
+@pytest.mark.slow
+def test_no_client_comes_to_a_stranger_on_the_port_of_the_service(clusters: Clusters, project: Path) -> None:
+    """Nobody would replicate what it writes. Another replica executes the service instead."""
+    cluster = clusters.start(["env", "SHARES_PORT=yes", *COMMAND], "--files", "data", project=project)
+    assert write(cluster, "before")
+    port = int(cluster.replica(executing(cluster)).app_url.rpartition(":")[2])
+    with socket.create_server(("127.0.0.1", port), reuse_port=True) as stranger:
+        eventually(lambda: write(cluster, "after") and SHARED_PORT in cluster.log(), 30, "the stranger is named")
+        assert read(cluster) == ["before", "after"]
+        while select.select([stranger], [], [], 0)[0]:
+            with stranger.accept()[0] as connection, suppress(ConnectionResetError):
+                assert connection.recv(1) == b""
 
 
 @pytest.mark.slow  # it takes root

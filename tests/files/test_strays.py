@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import os
 import socket
-import subprocess
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from structlog.testing import capture_logs
-
-from outlive.files.strays import SHARED_PORT, Warnings, open_addresses, strays
+from outlive.files.strays import open_addresses, strays
 
 
 def test_files_elsewhere_are_found_if_they_may_hold_state(tmp_path: Path) -> None:
@@ -41,19 +38,6 @@ def test_addresses_are_found_that_others_may_reach() -> None:
     assert {host: port for host, port in ports.items() if any(one.endswith(f":{port}") for one in found)} == {
         "0.0.0.0": ports["0.0.0.0"]
     }
-
-
-def test_another_program_on_the_same_port_is_named(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0), reuse_port=True) as first, capture_logs() as said:
-        port = first.getsockname()[1]
-        warnings = Warnings(tmp_path, None, port)
-        with socket.create_server(("127.0.0.1", port), reuse_port=True) as second:
-            warnings.check([os.getpid()])
-            assert SHARED_PORT not in [line["event"] for line in said], "both are the service's"
-            stranger = subprocess.Popen(["cat"], stdin=subprocess.PIPE, pass_fds=[second.fileno()])
-        with stranger:
-            warnings.check([os.getpid()])
-    assert SHARED_PORT in [line["event"] for line in said]
 
 
 def test_a_working_copy_may_be_known_by_another_path(tmp_path: Path) -> None:

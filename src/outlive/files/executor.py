@@ -116,7 +116,7 @@ class Executor:
         self._numbers = itertools.count()
         """Of updates."""
         self._capture: Capture | None = None
-        self.warnings = Warnings(places.work, places.shown, places.address[1])
+        self.warnings = Warnings(places.work, places.shown)
         self._progress = asyncio.Event()
         """Set when more of the log was applied."""
         mirror.on_progress = self._progress.set

@@ -51,7 +51,8 @@ class Passage:
         self._connecting: dict[Client, asyncio.Timeout] = {}
         self._closed = False
         self.is_dying: Callable[[], bool] = lambda: False
-        """Says whether the service has died: then the end of a connection is no sign that all has come."""
+        """Says whether the service has died. Then the end of a connection is no sign that all has come, and a new one
+        may lead to another program, whose files nobody replicates."""
 
     async def take(self, transport: asyncio.Transport, *, guest: bool = False) -> Client | None:
         """Connect one more client; None if nobody takes it, so that nothing was sent.
@@ -64,7 +65,7 @@ class Passage:
         try:
             async with asyncio.timeout(limits.SERVICE_CONNECT_SECONDS_MAX) as self._connecting[client]:
                 connection, _ = await asyncio.get_running_loop().create_connection(lambda: client, *self._address)
-                if await client.taken() and not self._closed:
+                if await client.taken() and not (self._closed or self.is_dying()):
                     self._clients[client] = None
         except OSError:  # TimeoutError is one of them
             return None

@@ -14,7 +14,6 @@ import structlog
 from outlive.addresses import is_loopback, join_address
 from outlive.files.open_files import descriptors, is_hidden
 from outlive.replica.listeners import UNSEEN, listening
-from outlive.replica.strangers import Strangers
 
 log = structlog.get_logger(room="files")
 
@@ -27,15 +26,13 @@ NAMED_MAX = 20
 ELSEWHERE = "have it write to {files}, or to the relative path that --files names: other paths may lead past its copy"
 HIDDEN = "a process of the service can't be inspected: what it writes by mmap would be lost with its machine"
 PAST_US = "have it listen at 127.0.0.1: what it answers by this way may be lost with its machine"
-SHARED_PORT = "another program listens on the service's port, and gets some of its clients: their writes are lost"
 _LAST_STANDARD_STREAM = 2
 
 
 class Warnings:
     """Names each such file and address in the log, once. For `work` and `shown`, see `strays`."""
 
-    def __init__(self, work: Path, shown: Path | None, port: int) -> None:
-        self._port = port
+    def __init__(self, work: Path, shown: Path | None) -> None:
         self._work = work
         self._shown = shown
         self._named: set[str] = set()
@@ -44,9 +41,6 @@ class Warnings:
 
     def check(self, pids: Collection[int]) -> None:
         """Look at these processes. Blocks for some milliseconds."""
-        if SHARED_PORT not in self._named and Strangers(self._port, lambda: pids).found():
-            log.error(SHARED_PORT, port=self._port, hint="end that program, and turn SO_REUSEPORT off in the service")
-            self._named.add(SHARED_PORT)
         if len(self._named) >= NAMED_MAX:
             return
         files, addresses = strays(pids, self._work, self._shown), open_addresses(pids)

@@ -194,9 +194,8 @@ class ChildService:
         for pid in (*servers, *behind):
             self._lives.add(pid)
         holders = {port: [*behind] for at in behind.values() for _, port in at} | {self._port: servers}
-        holders = holders if self._in_memory else {}
         sockets = (path for port, pids in holders.items() for path in sockets_at(port, pids))
-        self._lives.settle(await asyncio.to_thread(list, sockets))
+        self._lives.settle(await asyncio.to_thread(list, sockets) if self._in_memory else ())
         self._strangers = [Strangers(port, self._processes.started) for port in holders]
         self.several_workers, self.why_not_up = False, ""
         self._look_for_several(servers)

@@ -59,6 +59,7 @@ class Handler(BaseHTTPRequestHandler):
 
 class Server(ThreadingHTTPServer):
     daemon_threads = True
+    allow_reuse_port = "SHARES_PORT" in os.environ
 
 
 Server((sys.argv[1] if sys.argv[1:] else "127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
