@@ -55,7 +55,7 @@ async def test_a_barrier_is_no_good_for_what_came_after_it(service: Service, hou
         client.end()
     elif later == "client":
         (await asyncio.open_connection(*house.address))[1].close()
-        await until(lambda: house.asked == 2)
+        await until(lambda: len(gate._clients) == 2)
     else:
         gate.settled(exit_code=True)
     gate.take_answers()
