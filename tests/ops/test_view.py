@@ -110,6 +110,12 @@ def test_what_an_operator_has_to_see_to() -> None:
     assert view.troubles([READY, stopped]) == view.troubles([READY, stopped, stopped]) == [view.NO_MAJORITY]
 
 
+def test_checkpoints_that_fail_are_named() -> None:
+    failing = READY | {"snapshots": {"why_failed": "404"}}
+    assert view.doubts([failing]) == ["the last checkpoint failed at r1: 404"]
+    assert view.doubts([READY | {"snapshots": {"why_failed": ""}}, READY | {"snapshots": None}]) == []
+
+
 def test_what_a_restored_service_may_lack_is_said_once() -> None:
     (line,) = view.doubts([READY, READY | {"may_lack": "/orders"}, READY | {"may_lack": "/orders"}])
     assert line.endswith("unless that is a migration: /orders")

@@ -224,10 +224,12 @@ async def test_a_checkpoint_that_fails_holds_nobody_up(gated: Copy, gate: Gate, 
     gated.deliver(*range(1, 16))
     await gated.ready(15)
     await until(lambda: gated.checkpoints.statistics().failed == 1)
+    assert gated.checkpoints.statistics().why_failed == str(why)
     gate.fails = None
     gated.deliver(*range(16, 31))
     await gated.has_snapshot(20)
     assert gated.checkpoints.statistics().taken >= 1
+    assert not gated.checkpoints.statistics().why_failed
 
 
 async def test_none_is_kept_whose_answers_are_not_on_disk(

@@ -125,7 +125,7 @@ def _living(run: RunConfig, at: Listener) -> list[Finding]:
     rows, hint = _cluster(at)["replicas"], "its log says why"
     found = [finding(row["name"], row["state"], hint, ok=row["state"] == "ready", otherwise="failure") for row in rows]
     found += [Finding("cluster", "failure", trouble, "see the log") for trouble in view.troubles(rows)]
-    found += [Finding("cluster", "warning", doubt, "check its data now") for doubt in view.doubts(rows)]
+    found += [Finding("cluster", "warning", doubt, "look into it now") for doubt in view.doubts(rows)]
     if not any("seat" in row for row in rows):
         return [*found, *checks.of_machine(run)]
     for row in client.ask(f"{at.url}/cluster/checks", seconds=GATHER_SECONDS_MAX, tls=at.tls)["replicas"]:

@@ -165,6 +165,10 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     lines += [
         f"a write may be lost, if it had succeeded just before the replicas went down: {what}" for what in failing
     ]
+    failures = {row["name"]: (row.get("snapshots") or {}).get("why_failed") for row in rows}
+    for why in dict.fromkeys(filter(None, failures.values())):
+        where = ", ".join(name for name in failures if failures[name] == why)
+        lines.append(f"the last checkpoint failed at {where}: {why}")
     if any(row.get("several_workers") for row in rows):
         lines.append("the service has several workers: if its state is in memory, reads miss writes, so run just one")
     if files := ", ".join(dict.fromkeys(file for row in rows for file in row.get("not_replicated", ()))):

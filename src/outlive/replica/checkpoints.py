@@ -63,6 +63,8 @@ class CheckpointStatistics(NamedTuple):
     """Due while the one before was not finished."""
     held_seconds: float
     """How long deliveries stood still for the last one."""
+    why_failed: str
+    """Why the last one failed; empty once one is taken."""
 
 
 class Checkpoints:
@@ -92,12 +94,13 @@ class Checkpoints:
         self._task: asyncio.Task[None] | None = None
         self._taken = self._failed = self._skipped = 0
         self._held_seconds = 0.0
+        self._why_failed = ""
         applier.due = lambda before, after: schedule.due(before, after, applier.membership)
         applier.on_quiet = self._begin
 
     def statistics(self) -> CheckpointStatistics:
         """Return counts for operators."""
-        return CheckpointStatistics(self._taken, self._failed, self._skipped, self._held_seconds)
+        return CheckpointStatistics(self._taken, self._failed, self._skipped, self._held_seconds, self._why_failed)
 
     @property
     def under_way(self) -> bool:
@@ -151,10 +154,12 @@ class Checkpoints:
             snapshot = await self._written(facts, stretch)
         except (OutliveError, OSError) as error:
             self._failed += 1
+            self._why_failed = str(error)
             log.warning("checkpoint failed", index=facts.base.index, why=str(error))
             return
         if snapshot is not None:
             self._taken += 1
+            self._why_failed = ""
             log.info("checkpoint", index=snapshot.index, bytes=snapshot.size, held_seconds=round(self._held_seconds, 4))
             self.on_taken(snapshot)
 
