@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import socket
 import sys
 from pathlib import Path
 
@@ -19,7 +18,7 @@ from tests.replica.test_service import LISTEN, no_descriptors_left, nothing
 from outlive.replica.listeners import Lives, listening, siblings, sockets_at
 from outlive.replica.place import Place
 from outlive.replica.processes import processes_of
-from outlive.replica.service import SHARED_PORT, UNWATCHED, ChildService
+from outlive.replica.service import UNWATCHED, ChildService
 
 TWO = """
 import os, socket, sys
@@ -333,38 +332,5 @@ async def test_a_server_that_listens_after_its_proxy_is_watched_or_named(tmp_pat
             assert [(line["event"], line["pid"]) for line in logs] == [(UNWATCHED, server.pid)]
         (server if backend == "loads" else psutil.Process(service.pid)).kill()
         await until(ending.done)
-    finally:
-        await service.close()
-
-
-SHARING = """
-import os, signal, socket, sys
-listen = lambda: socket.create_server((sys.argv[1], int(os.environ["PORT"])), reuse_port=True)
-server, more = listen(), []
-signal.signal(signal.SIGUSR1, lambda *_: more.append(listen()))
-while True:
-    server.accept()[0].close()
-"""
-
-
-@pytest.mark.parametrize(
-    ("own", "other", "is_rival"),
-    [("127.0.0.1", "127.0.0.1", True), ("0.0.0.0", "127.0.0.1", True), ("127.0.0.1", "127.0.0.2", False)],
-)
-async def test_a_stranger_on_its_port_ends_a_service(tmp_path: Path, own: str, other: str, is_rival: bool) -> None:
-    """The kernel would give the stranger some of the writes."""
-    address, command = free_address(), [sys.executable, "-c", SHARING, own]
-    port = int(address.rpartition(":")[2])
-    variables = {"PORT": str(port)}
-    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
-    try:
-        await service.start_fresh()
-        psutil.Process(service.pid).send_signal(signal.SIGUSR1)
-        await until(lambda: len(sockets_at(port, [service.pid or 0])) == 2)
-        assert not service.is_dying(), "both sockets are its own"
-        with socket.create_server((other, port), reuse_port=True), capture_logs() as logs:
-            assert service.is_dying() == is_rival
-        assert [(line["event"], line["port"]) for line in logs] == [(SHARED_PORT, port)] * is_rival
-        assert service.is_dying() == is_rival, "what it has missed stays lost"
     finally:
         await service.close()

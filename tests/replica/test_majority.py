@@ -266,7 +266,7 @@ async def test_a_failure_of_what_may_have_succeeded_before_a_power_cut_is_named(
     await until(lambda: majority.agreement.confirmed == 2)
     assert len(troubles) == rebuilds
     assert majority.may_be_lost == f"command 1 (POST /) has status {status} now"
-    assert majority.may_be_lost in doubts([{"may_be_lost": majority.may_be_lost}])[0]
+    assert majority.may_be_lost in doubts([{"name": "r1", "may_be_lost": majority.may_be_lost}])[0]
 
 
 async def test_a_copy_that_did_what_failed_at_the_others_knows_so_after_a_restart(tmp_path: Path) -> None:
