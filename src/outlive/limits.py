@@ -246,7 +246,7 @@ PROCESS_POLL_SECONDS = 0.002
 """Whether all processes of a service that was killed are gone is looked at this often."""
 
 NEIGHBOUR_WATCH_SECONDS = 0.1
-"""Whether a neighbour service listens is looked at this often: a restart in between, faster than any container's, would
+"""Whether a neighbour service listens is looked at this often: off loopback, a restart in between would
 go unseen. A child's end is told by the kernel."""
 
 SERVICE_CONNECT_SECONDS_MAX = 5.0
@@ -457,7 +457,7 @@ SNAPSHOT_TELL_SECONDS = 1.0
 """How often peers are told what snapshot is offered here."""
 
 SNAPSHOT_HEARD_SECONDS = 5.0
-"""A peer that told nothing for longer counts as away."""
+"""A peer that told nothing for longer counts as away. A disputed command waits as long for a peer's answer."""
 
 SNAPSHOT_REQUESTS_MAX = 4
 """Chunks asked of one peer and not yet answered."""

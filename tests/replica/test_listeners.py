@@ -148,7 +148,7 @@ async def test_the_end_of_a_backend_is_the_end_of_a_service_with_its_state_in_me
     backend = "import os, socket, time\nwith socket.create_server(('127.0.0.1', 0)): os.fork() or time.sleep(1000)"
     address, command = free_address(), [sys.executable, "-c", backend + LISTEN]
     variables = {"PORT": address.rpartition(":")[2]}
-    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
+    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), by_requests=True)
     try:
         await service.start_fresh()
         psutil.Process(service.pid).children()[0].kill()
@@ -170,7 +170,7 @@ start();
 async def test_a_server_that_is_started_again_within_its_process_has_ended(tmp_path: Path) -> None:
     address, command = free_address(), ["node", "-e", IN_A_THREAD]
     variables = {"PORT": address.rpartition(":")[2], "PATH": os.environ["PATH"]}
-    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
+    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), by_requests=True)
     try:
         await service.start_fresh()
         process = psutil.Process(service.pid)
@@ -196,7 +196,7 @@ while True:
 async def test_the_end_of_a_worker_that_came_later_is_the_end_of_the_service(tmp_path: Path) -> None:
     address, command = free_address(), [sys.executable, "-c", ON_DEMAND]
     variables = {"PORT": address.rpartition(":")[2]}
-    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
+    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), by_requests=True)
     try:
         service.watches_late_workers = True
         await service.start_fresh()
@@ -226,7 +226,7 @@ async def test_a_late_worker_of_node_is_named_and_may_end(tmp_path: Path) -> Non
     (tmp_path / "server.js").write_text(NODE_ON_DEMAND)
     address, command = free_address(), ["node", str(tmp_path / "server.js")]
     variables = {"PORT": address.rpartition(":")[2], "PATH": os.environ["PATH"]}
-    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
+    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), by_requests=True)
     try:
         service.watches_late_workers = True
         await service.start_fresh()
@@ -268,7 +268,7 @@ async def test_a_late_worker_behind_a_proxy_is_watched_or_named(tmp_path: Path, 
     """The first child of a master can't be told from one of a process pool, whose end means nothing."""
     address, command = free_address(), [sys.executable, "-c", BEHIND_A_PROXY]
     variables = {"PORT": address.rpartition(":")[2], "HAS_WORKER": "yes" * has_worker}
-    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
+    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), by_requests=True)
     try:
         service.watches_late_workers = True
         await service.start_fresh()
@@ -291,7 +291,7 @@ async def test_a_server_behind_a_proxy_has_ended_once_it_closes_its_socket(tmp_p
     """Its process lives on, and may start another server, which is empty."""
     address, command = free_address(), [sys.executable, "-c", BEHIND_A_PROXY]
     variables = {"PORT": address.rpartition(":")[2], "HAS_WORKER": ""}
-    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
+    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), by_requests=True)
     try:
         await service.start_fresh()
         assert service.is_proxied
@@ -319,7 +319,7 @@ if not os.fork():
 async def test_a_server_that_listens_after_its_proxy_is_watched_or_named(tmp_path: Path, backend: str) -> None:
     address, command = free_address(), [sys.executable, "-c", LATE_BACKEND + LISTEN, backend]
     variables = {"PORT": address.rpartition(":")[2]}
-    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), in_memory=True)
+    service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), by_requests=True)
     try:
         service.watches_late_workers = True
         await service.start_fresh()

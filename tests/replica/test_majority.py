@@ -321,7 +321,7 @@ async def test_so_it_is_if_the_others_fail_while_it_may_have_the_command(
     late = three.views[THREE]
     late.agreement.in_contract_state = True
     if before != "restarted":  # else the service has not told its index yet
-        late.is_sound_until(0)
+        late.mark_sound_until(0)
     if before == "sent":
         late.before_sending(1)
     for me in (ONE, TWO):
@@ -348,13 +348,13 @@ def lose_answer(three: Three, me: ReplicaId) -> Majority:
     """Have a service that keeps its own state tell index 1, of which its sidecar knows nothing."""
     view = three.views[me]
     view.agreement.in_contract_state = True
-    view.is_sound_until(1)
+    view.mark_sound_until(1)
     view.record(1, command(1), OUTCOME_FORGOTTEN, UNKNOWN, more=False)
     return view
 
 
 def rebuild(three: Three, me: ReplicaId) -> None:
-    three.views[me].is_sound_until(0)
+    three.views[me].mark_sound_until(0)
     three.views[me].restart(0, 0, three.orderings[me].membership, SessionTable())
     three.troubles[me].clear()
 

@@ -1,4 +1,4 @@
-"""The service's process: real children, killed and restarted, and neighbours that come and go."""
+"""The service's process: real children, killed and restarted."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import re
 import resource
 import signal
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -22,9 +22,10 @@ from tests.replica.parts import TinyService, free_address, until
 from outlive import limits
 from outlive.errors import Misuse, NetworkRefused, StorageBroken
 from outlive.replica.heartbeat import LOOK_SECONDS, listens
+from outlive.replica.neighbour import NeighbourService
 from outlive.replica.place import Place
 from outlive.replica.processes import processes_of
-from outlive.replica.service import NOT_UP, ChildService, NeighbourService
+from outlive.replica.service import NOT_UP, ChildService
 
 LISTEN = """
 import os, socket
@@ -272,6 +273,7 @@ async def test_a_service_may_listen_on_ipv6(children: Children) -> None:
     await child.start_fresh()
     neighbour = NeighbourService(children.address, presumed_fresh=True)
     await neighbour.wait_listening()
+    await neighbour.close()
 
 
 @pytest.mark.parametrize(("program", "place"), [(ELSEWHERE, r"127.0.0.1:\d+"), (ON_IPV6, r"\[::1\]:\d+")])
@@ -437,14 +439,6 @@ async def test_the_directory_is_prepared_before_every_attempt_while_nothing_runs
     assert (children.state_dir / "restored").exists()
 
 
-async def test_a_neighbours_directory_can_not_be_prepared(service: TinyService) -> None:
-    async def prepare() -> None:
-        raise AssertionError
-
-    with pytest.raises(Misuse, match="somebody else starts"):
-        await NeighbourService(service.address, presumed_fresh=True).start_fresh(prepare)
-
-
 async def test_a_running_child_is_not_started_again_to_be_waited_for(children: Children) -> None:
     child = children.make()
     await child.wait_listening()
@@ -498,70 +492,6 @@ async def test_a_port_of_which_nothing_can_be_told_is_not_taken_for_free(
 @pytest.fixture(autouse=True)
 def watchful(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "NEIGHBOUR_WATCH_SECONDS", 0.01)
-
-
-@contextlib.asynccontextmanager
-async def waiting(for_: Callable[[], Awaitable[None]]) -> AsyncIterator[asyncio.Task[None]]:
-    """Await something in the background, which must be done when the block ends."""
-
-    async def wait() -> None:
-        await for_()
-
-    task = asyncio.create_task(wait())
-    await asyncio.sleep(0)
-    yield task
-    async with asyncio.timeout(10):
-        await task
-
-
-async def test_a_neighbour_without_a_past_is_fresh_once_it_listens() -> None:
-    tiny = TinyService()
-    neighbour = NeighbourService(tiny.address, presumed_fresh=True)
-    async with waiting(neighbour.start_fresh):
-        await tiny.start()
-    assert neighbour.restarts == 0
-    assert not await neighbour.has_ended()
-    await tiny.stop()
-    assert await neighbour.has_ended()
-
-
-async def test_a_neighbour_with_a_past_has_to_restart_first(service: TinyService) -> None:
-    neighbour = NeighbourService(service.address, presumed_fresh=False)
-    async with waiting(neighbour.start_fresh) as starting:
-        await until(lambda: neighbour.restart_wanted)
-        assert not starting.done()
-        await service.stop()
-        await until(lambda: not neighbour.restart_wanted)
-        assert not starting.done()
-        await service.start()
-    assert neighbour.restarts == 1
-
-
-async def test_a_neighbour_that_ended_by_itself_need_not_be_asked(service: TinyService) -> None:
-    neighbour = NeighbourService(service.address, presumed_fresh=True)
-    await neighbour.start_fresh()
-    async with waiting(neighbour.wait_ended):
-        await service.stop()
-    async with waiting(neighbour.start_fresh):
-        await service.start()
-    assert (neighbour.restarts, neighbour.restart_wanted) == (0, False)
-
-
-async def test_a_neighbour_of_which_nothing_can_be_told_has_not_ended(service: TinyService) -> None:
-    neighbour = NeighbourService(service.address, presumed_fresh=True)
-    await neighbour.start_fresh()
-    with no_descriptors_left():
-        assert not await neighbour.has_ended()
-    assert not await neighbour.has_ended()
-    await service.stop()
-    assert await neighbour.has_ended()
-
-
-async def test_a_neighbour_is_left_alone_at_the_end(service: TinyService) -> None:
-    neighbour = NeighbourService(service.address, presumed_fresh=True)
-    await neighbour.start_fresh()
-    await neighbour.close()
-    assert not await neighbour.has_ended()
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])

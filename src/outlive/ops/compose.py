@@ -38,11 +38,12 @@ from outlive.replica.checkpoints import Schedule
 from outlive.replica.desk import AnswerDesk, World
 from outlive.replica.drivers import CommandDriver, DirectoryDriver, HttpDriver, StateDriver
 from outlive.replica.majority import DIRECTORY_NAME, MajorityOptions
+from outlive.replica.neighbour import NeighbourService
 from outlive.replica.place import Place
 from outlive.replica.processes import Processes, processes_of
 from outlive.replica.read_back import ReadBack
 from outlive.replica.samples import Samples
-from outlive.replica.service import ChildService, NeighbourService, Service
+from outlive.replica.service import ChildService, Service
 from outlive.replica.wiring import Copy, CopyOptions, Saving
 from outlive.storage import Identity, LogStore
 from outlive.storage.snapshots import WHOLE, SnapshotStore, retire
@@ -121,7 +122,14 @@ def service(config: SidecarConfig, *, presumed_fresh: bool, processes: Processes
     """The service's process, ours or a neighbour's; `processes` are given by who has them stand still."""
     app = config.app
     if app.command is None:
-        return NeighbourService(app.address, app.ready, app.start_seconds, presumed_fresh=presumed_fresh)
+        return NeighbourService(
+            app.address,
+            app.ready,
+            app.start_seconds,
+            presumed_fresh=presumed_fresh,
+            keeps_state=config.state == "contract",
+            call_seconds=config.call_seconds,
+        )
     pid = os.getpid()
 
     def before_exec() -> None:
@@ -140,7 +148,7 @@ def service(config: SidecarConfig, *, presumed_fresh: bool, processes: Processes
         processes or processes_of(Path(config.data_dir)),
         app.ready,
         app.start_seconds,
-        in_memory=config.files is None,
+        by_requests=config.files is None,
     )
 
 

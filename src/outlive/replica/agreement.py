@@ -16,7 +16,8 @@ one answer of each copy counts. A copy that is rebuilt and executes the same com
 before, as it is to what is agreed. Only after a wrong answer does it answer anew, and by then `Peer.hold_to` has
 dropped what it told from there on. One that executed a command and forgot the answer goes with the first that it hears.
 
-Places in the order, each no later than the one above it but for `executed`, which may be anywhere:
+These indices say how far things are. Always confirmed <= agreed <= ledger.last.
+`executed` is behind `agreed` in a replay, and ahead of it while the peers' answers are on their way.
 
     ledger.last   the last answer known here, this copy's own or an agreed one
     agreed        a majority gave the answers up to here

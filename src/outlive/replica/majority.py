@@ -218,7 +218,7 @@ class Majority:
             log.warning("a request that fails now may have succeeded before", what=what)
         self.agreement.record(index, answer, more=more)
         if index == self._marked_at == self.wrong.at and answer != UNKNOWN and not self.agreement.differs:
-            self.is_sound_until(index)  # no later command is at the service: `contract` allows no pipeline
+            self.mark_sound_until(index)  # no later command is at the service: `contract` allows no pipeline
         if self.agreement.in_contract_state and surely_failed(answer) and index > self.agreement.agreed:
             self._secure_failure(index)
 
@@ -310,7 +310,7 @@ class Majority:
                 request, body, differing = changed.command.head, changed.command.body, changed.part
         self.rulings.disown(Unrepeatable(self._me, index, request, differing, undone, equal_until, body))
 
-    def is_sound_until(self, last: Index) -> None:
+    def mark_sound_until(self, last: Index) -> None:
         """Take note that the service holds the commands up to `last`, and nothing else."""
         self._may_hold = last
         self.wrong.clear()

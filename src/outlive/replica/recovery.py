@@ -63,7 +63,7 @@ class Recovery:
         """Tells whether the service is silent while it has no command."""
         self.on_ready: Callable[[bool], None] = lambda ready: None
         self.on_single_use: Callable[[], None] = lambda: None
-        """Told that the service closes connections without an answer, so that each call needs its own."""
+        """Told that a call has taken others down with its connection, so that each needs its own."""
         self.is_passing: Callable[[], bool] = lambda: False
         """Whether the service has passed calls to answer."""
         self.can_be_emptied: Callable[[], bool] = lambda: False
@@ -312,7 +312,7 @@ class Recovery:
         """
         while True:
             failed = await self._failed.get()
-            if failed.fate is Fate.NOT_SENT:  # who ends in good order stops listening first
+            if failed.fate is Fate.NOT_SENT:  # a service that shuts down stops listening first
                 self._applier.stop()  # it never saw this command, so only earlier ones are in question
                 self._note_end()
                 return failed.why
@@ -322,7 +322,8 @@ class Recovery:
                 self._distrust_index()
                 self._suspect("silent", alone=not others)
                 return why
-            # Who ends in good order closes its connections first. It sends nothing malformed: all others would wait.
+            # A service that shuts down closes its connections before it exits, so `has_ended` waits a moment.
+            # A malformed answer is no sign of a shutdown, and that wait would hold up every later command.
             malformed = failed.fate is Fate.MALFORMED
             ended = self._service.is_dying() if malformed else await self._service.has_ended()
             if ended or self._applier.in_flight > 1 or failed.fate is Fate.LOST:
@@ -333,7 +334,7 @@ class Recovery:
                     self._distrust_index()
                 self._suspect("ended")  # a lost connection counts as that, too
                 if not (ended or self._lane.single_use):
-                    log.warning("calls were lost with their connection: each gets its own from now on")
+                    log.warning("each call gets a connection of its own from now on", why=failed.why)
                     self._lane.single_use = True  # so that the failure of a connection is that of its call
                     self.on_single_use()
                 return failed.why

@@ -1,13 +1,9 @@
-"""The service's process: started, watched and restarted as our child, or merely watched as a neighbour.
+"""The service's process: started, watched and restarted as our child. `neighbour` is for one that others start.
 
 A child dies with its sidecar. It may be several processes, and the end of any that listened once it was ready is its
 end (see `listeners`): on its own port, or on any if its state may be in memory. All that it has started is killed
 with it (see `processes`), by the next sidecar if need be. Otherwise whoever still listens on the port could be taken
 for the fresh service.
-
-A neighbour (a container beside ours) can't be restarted from here. `restart_wanted` is shown at the admin listener,
-where a liveness probe of the neighbour's container finds it. The neighbour counts as fresh once it was seen not to
-listen, and then to listen again.
 """
 
 from __future__ import annotations
@@ -89,7 +85,10 @@ class Service(Protocol):
         ...
 
     def is_dying(self) -> bool:
-        """Say whether the process has died, or is just about to, as far as that can be seen."""
+        """Say whether the process has died, is just about to, or shares its port with a stranger.
+
+        A yes is final: from then on the service counts as ended, until it is started again.
+        """
         ...
 
     async def wait_ended(self) -> None:
@@ -109,8 +108,9 @@ class ChildService:
     """A service started by `command`; `before_exec` runs in the child and ties its life to ours.
 
     Args: `place` is where it runs, prepared before each start; `processes` are all that belong to it, or are left of an
-    earlier sidecar's; `ready` is a path, if any, that answers 2xx once the service is, within `start_seconds`. If its
-    state may be `in_memory`, the end of any process that listens is its end, and it `must_react` (see `lack`).
+    earlier sidecar's; `ready` is a path, if any, that answers 2xx once the service is, within `start_seconds`. If it is
+    replicated `by_requests`, its state may be in memory. Then the end of any process that listens is its end, and it
+    `must_react` (see `lack`).
     """
 
     def __init__(
@@ -124,7 +124,7 @@ class ChildService:
         ready: str = "",
         start_seconds: float = limits.SERVICE_START_SECONDS_MAX,
         *,
-        in_memory: bool = False,
+        by_requests: bool = False,
     ) -> None:
         self.pid: int | None = None
         self.restarts = 0
@@ -138,7 +138,7 @@ class ChildService:
         self._started_at: float | None = None
         self._backoff = limits.BACKOFF_SECONDS_MIN
         self._command = command
-        self._in_memory = in_memory
+        self._by_requests = by_requests
         self._env = {**env, MARK: processes.name}
         self._host, self._port = split_address(address)
         self._before_exec = before_exec
@@ -158,12 +158,12 @@ class ChildService:
         self._up_at = 0.0
 
     async def start_fresh(self, prepare: Prepare | None = None, *, anew: bool = False) -> None:
-        """Start the process again, ever later while it keeps dying or does not get ready."""
+        """Start the process again. The pause before that doubles, unless the last start is long ago."""
         for attempt in itertools.count(1):
             await self._back_off()
             await self._start(prepare, anew=anew)
             lacking = await self._comes_up(attempt)
-            may_be_loading = self._in_memory and not lacking and not self._ready
+            may_be_loading = self._by_requests and not lacking and not self._ready
             places = await (self._listening_once_loaded() if may_be_loading else self._listening())
             if not lacking and not self._at_our_port(places):
                 lacking = STRANGER
@@ -190,12 +190,12 @@ class ChildService:
     async def _watch(self, places: Listeners) -> None:
         """Take those that listen now for the service."""
         servers = self._at_our_port(places)
-        behind = {pid: at for pid, at in places.items() if pid not in servers and self._in_memory}
+        behind = {pid: at for pid, at in places.items() if pid not in servers and self._by_requests}
         for pid in (*servers, *behind):
             self._lives.add(pid)
         holders = {port: [*behind] for at in behind.values() for _, port in at} | {self._port: servers}
         sockets = (path for port, pids in holders.items() for path in sockets_at(port, pids))
-        self._lives.settle(await asyncio.to_thread(list, sockets) if self._in_memory else ())
+        self._lives.settle(await asyncio.to_thread(list, sockets) if self._by_requests else ())
         self._strangers = [Strangers(port, self._processes.started) for port in holders]
         self.several_workers, self.why_not_up = False, ""
         self._look_for_several(servers)
@@ -203,7 +203,7 @@ class ChildService:
         self._up_at = time.clock_gettime(time.CLOCK_BOOTTIME)
 
     def _look_for_several(self, servers: Sequence[int]) -> None:
-        if self._in_memory and not self.several_workers and has_several_workers(servers):
+        if self._by_requests and not self.several_workers and has_several_workers(servers):
             self.several_workers = True
             log.warning("the service has several workers", hint=ONE_WORKER)
 
@@ -256,7 +256,7 @@ class ChildService:
         return has_late_sibling(self._listeners, self._up_at + limits.WORKERS_START_SECONDS)
 
     async def wait_ended(self) -> None:
-        """Return once the process has died, or another that held the service's socket."""
+        """Return once the process has died, or another that held the service's socket. Looks for workers meanwhile."""
         lives, seen = self._lives, deque[set[int | str]](maxlen=2)
         while self.watches_late_workers and self._process is not None and not lives.ended.is_set():
             with contextlib.suppress(OSError):  # descriptors may have run out: the next look tries again
@@ -366,14 +366,24 @@ class ChildService:
         self._before_exec()
 
     async def _wait_port_free(self) -> None:
-        """Return once nobody listens where the service will: a process that was killed may take a moment to go."""
+        """Return once nobody listens where the service will: a process that was killed may take a moment to go.
+
+        Raises NetworkRefused if the port stays taken, unless this copy has served by requests: its votes are needed.
+        """
         try:
             async with asyncio.timeout(limits.SERVICE_PORT_SECONDS_MAX):
-                while await listens(self._host, self._port) is not False:
-                    await asyncio.sleep(LOOK_SECONDS)
+                await self._port_freed()
         except TimeoutError:
             what = f"somebody else listens on {self._host}:{self._port}, the address of the service"
-            raise NetworkRefused(what, "end that process") from None
+            if not (self._by_requests and self._up_at):
+                raise NetworkRefused(what, "end that process") from None
+            self.why_not_up = f"{what} - end that process"
+            log.error(NOT_UP, port=self._port, why=what, hint="end that process")
+            await self._port_freed(ASK_SECONDS)
+
+    async def _port_freed(self, pause: float = LOOK_SECONDS) -> None:
+        while await listens(self._host, self._port) is not False:
+            await asyncio.sleep(pause)
 
     async def _comes_up(self, attempt: int) -> str:
         """Wait until the service is up; return what it lacked if it ended before that, or took too long."""
@@ -383,7 +393,7 @@ class ChildService:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._start_seconds):
                 while lacking and self._process.returncode is None:
-                    lacking = await lack(self._host, self._port, self._ready, must_react=self._in_memory)
+                    lacking = await lack(self._host, self._port, self._ready, must_react=self._by_requests)
                     if lacking and asyncio.get_running_loop().time() > look_at:
                         look_at = math.inf
                         await self._tell_if_elsewhere(attempt)
@@ -422,73 +432,3 @@ class ChildService:
         if lacking == STRANGER:
             return lacking, "end that process; the service has to listen itself, not one that it starts elsewhere"
         return f"{lacking}, {self._start_seconds:g} s after its start", "see what it waits for, or raise start_seconds"
-
-
-class NeighbourService:
-    """A service that somebody else starts, at `address`; `presumed_fresh` when there is no past it could know of.
-
-    `ready` is a path, if any, that answers 2xx once the service is; it is told of if that takes longer than
-    `start_seconds`.
-    """
-
-    def __init__(
-        self,
-        address: str,
-        ready: str = "",
-        start_seconds: float = limits.SERVICE_START_SECONDS_MAX,
-        *,
-        presumed_fresh: bool,
-    ) -> None:
-        self.pid: int | None = None
-        self.restarts = 0
-        self.restart_wanted = False
-        self.is_proxied = False
-        self._host, self._port = split_address(address)
-        self._ready = ready
-        self._start_seconds = start_seconds
-        self._fresh = presumed_fresh
-        """It was seen not to listen since we last worked with it: whoever listens now has been started since."""
-
-    async def start_fresh(self, prepare: Prepare | None = None, *, anew: bool = False) -> None:
-        """Return once a neighbour listens that knows nothing of the past; its restart is asked for if need be.
-
-        Whether it starts `anew` is for whoever starts it to see to.
-        """
-        if prepare is not None:
-            what = "the directory of a service that somebody else starts can't be exchanged while it does not run"
-            raise Misuse(what, "let the sidecar start the service, or take another snapshot driver")
-        await self.end()
-        await self.wait_listening()
-
-    async def wait_listening(self) -> None:
-        """Return once a neighbour is up."""
-        late = asyncio.get_running_loop().time() + self._start_seconds
-        while lacking := await lack(self._host, self._port, self._ready):
-            if asyncio.get_running_loop().time() > late:
-                late = math.inf
-                log.error(NOT_UP, port=self._port, why=lacking, hint="see whether it runs, and where it listens")
-        self._fresh = False
-
-    async def has_ended(self) -> bool:
-        """Say whether the neighbour no longer listens."""
-        self._fresh = self._fresh or await listens(self._host, self._port) is False
-        return self._fresh
-
-    def is_dying(self) -> bool:
-        """Say no: its processes may be anywhere."""
-        return False
-
-    async def wait_ended(self) -> None:
-        """Return once the neighbour no longer listens."""
-        while not await self.has_ended():
-            await asyncio.sleep(limits.NEIGHBOUR_WATCH_SECONDS)
-
-    async def end(self) -> None:
-        """Ask for the neighbour's restart unless it has ended, and return once it has."""
-        self.restart_wanted = not self._fresh
-        await self.wait_ended()
-        self.restarts += self.restart_wanted
-        self.restart_wanted = False
-
-    async def close(self) -> None:
-        """Leave the neighbour alone."""

@@ -130,7 +130,7 @@ class Starter:
         if self._is_wrong(last, known):
             await self._rebuild(snapshot)
             return True
-        self._majority.is_sound_until(last)  # the service has not kept what was in doubt
+        self._majority.mark_sound_until(last)  # the service has not kept what was in doubt
         while not self._applier.assume_applied(last):
             await asyncio.sleep(0)
         return True
@@ -185,7 +185,7 @@ class Starter:
         else:
             await self._service.start_fresh()
         if self._mode == "contract":
-            self._majority.is_sound_until(self.began_with)
+            self._majority.mark_sound_until(self.began_with)
         await self._remember(snapshot)
 
     async def _start_with(self, snapshot: Snapshot, restorer: Restorer) -> None:

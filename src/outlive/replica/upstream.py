@@ -44,7 +44,7 @@ _UVICORN_REFUSAL = b"\r\n\r\nInvalid HTTP request received."
 class Fate(enum.Enum):
     """What is known of a call that got no proper answer."""
 
-    NOT_SENT = "nothing was sent: the service does not listen"
+    NOT_SENT = "nothing was sent: the service does not listen or has ended, or the call was given up before"
     LOST = "the connection ended before an answer began that is surely this call's"
     HUNG_UP = "the same, of a connection that was opened for this call: the service did get it"
     BROKEN = "the connection ended in the middle of the answer"
@@ -473,7 +473,7 @@ class Upstream:
         elif self.is_dying():  # or another program has taken its place, which knows nothing
             connection.abort()
             self._start_queued()
-            waiting.done(CallFailed(Fate.NOT_SENT, RESTARTING))
+            waiting.done(CallFailed(Fate.NOT_SENT, "the service has ended, or another program listens on its port"))
         else:
             self._with_room.append(connection)
             self._send(connection, waiting._replace(retry=False))
