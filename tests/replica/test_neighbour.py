@@ -12,6 +12,7 @@ from structlog.testing import capture_logs
 from tests.replica.parts import TinyService, free_address, until
 from tests.replica.test_service import no_descriptors_left
 
+from outlive import limits
 from outlive.addresses import split_address
 from outlive.errors import Misuse
 from outlive.replica.neighbour import NEW_SOCKET, NeighbourService
@@ -63,6 +64,16 @@ async def test_a_neighbour_that_ended_by_itself_need_not_be_asked(service: TinyS
     async with waiting(neighbour.start_fresh):
         await service.start()
     assert (neighbour.restarts, neighbour.restart_wanted) == (0, False)
+
+
+async def test_a_neighbour_gets_a_moment_to_end_after_it_dropped_a_call(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Or the request that ends it would count as answered, and end it again in every replay."""
+    monkeypatch.setattr(limits, "SERVICE_EXIT_GRACE_SECONDS", 10)
+    address = free_address()
+    with listen(address) as server:
+        async with watched(address) as neighbour:
+            asyncio.get_running_loop().call_later(0.1, server.close)
+            assert await neighbour.has_ended()
 
 
 async def test_a_neighbour_of_which_nothing_can_be_told_has_not_ended(service: TinyService) -> None:

@@ -73,7 +73,7 @@ class NeighbourService:
 
     async def wait_listening(self) -> None:
         """Return once a neighbour is up, and watch it from then on: it may restart before it gets its first command."""
-        if self._watcher is None and not await self.has_ended():
+        if self._watcher is None and not await self._look():
             await self._let_finish()
         await self.close()
         self._sockets = await self._comes_up()
@@ -97,12 +97,20 @@ class NeighbourService:
     async def _let_finish(self) -> None:
         """Wait out a write of the last sidecar. The service would tell the index before it, and get it again."""
         log.info(STILL_AT_WORK, seconds=self._call_seconds)
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self._call_seconds):
-                await self.wait_ended()
+        await self._ends_within(self._call_seconds)
 
     async def has_ended(self) -> bool:
-        """Say whether the neighbour no longer listens, or is no longer alone to."""
+        """Say whether the neighbour has ended, waiting a moment for an end in progress to show."""
+        return await self._ends_within(limits.SERVICE_EXIT_GRACE_SECONDS)
+
+    async def _ends_within(self, seconds: float) -> bool:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self.wait_ended()
+        return await self._look()
+
+    async def _look(self) -> bool:
+        """Say whether it has stopped listening, or other sockets listen by now."""
         if not self.is_dying() and await listens(self._host, self._port) is False:
             self._fresh = True
         return self._fresh or self._spoiled
@@ -132,8 +140,8 @@ class NeighbourService:
         self._spoiled = True
 
     async def wait_ended(self) -> None:
-        """Return once the neighbour no longer listens, or is no longer alone to."""
-        while not await self.has_ended():
+        """Return once the neighbour has stopped listening, or other sockets listen."""
+        while not await self._look():
             await asyncio.sleep(limits.NEIGHBOUR_WATCH_SECONDS)
 
     async def end(self) -> None:

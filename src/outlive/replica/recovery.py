@@ -64,8 +64,8 @@ class Recovery:
         self.on_ready: Callable[[bool], None] = lambda ready: None
         self.on_single_use: Callable[[], None] = lambda: None
         """Told that a call has taken others down with its connection, so that each needs its own."""
-        self.is_passing: Callable[[], bool] = lambda: False
-        """Whether the service has passed calls to answer."""
+        self.has_passed_since: Callable[[float], bool] = lambda time: False
+        """Whether passed calls have kept the service busy since then."""
         self.can_be_emptied: Callable[[], bool] = lambda: False
         """Whether a `contract` service can begin anew without an operator."""
         self.why_rebuilt = ""
@@ -317,7 +317,8 @@ class Recovery:
                 self._note_end()
                 return failed.why
             if failed.fate is Fate.SILENT:
-                others = self._pool.busy or self.is_passing() or self._applier.in_flight > 1
+                since = self._lane.heard_at
+                others = self._pool.was_busy_since(since) or self.has_passed_since(since) or self._applier.in_flight > 1
                 why = self._name_if_agreed(failed.why)
                 self._distrust_index()
                 self._suspect("silent", alone=not others)

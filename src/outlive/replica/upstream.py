@@ -46,7 +46,7 @@ class Fate(enum.Enum):
 
     NOT_SENT = "nothing was sent: the service does not listen or has ended, or the call was given up before"
     LOST = "the connection ended before an answer began that is surely this call's"
-    HUNG_UP = "the same, of a connection that was opened for this call: the service did get it"
+    HUNG_UP = "the same, of a connection that was opened for this call: it was not closed for being idle"
     BROKEN = "the connection ended in the middle of the answer"
     MALFORMED = "the answer broke the protocol, or a bound"
     SILENT = "no answer within the time allowed"
@@ -357,6 +357,8 @@ class Upstream:
         self._connecting: set[asyncio.Task[None]] = set()
         self.heard_at = float("-inf")
         """When the service last answered."""
+        self._slow_at = float("-inf")
+        """When a call was last seen to take long."""
         self._resets = 0
         """A connection that was asked for before the last reset must carry nothing: its call has been given up."""
         self._queue: deque[_Waiting] = deque()
@@ -386,6 +388,10 @@ class Upstream:
     def busy(self) -> bool:
         """Whether a call is on its way."""
         return any(each.busy for each in (*self._full, *self._with_room))
+
+    def was_busy_since(self, time: float) -> bool:
+        """Say whether a call is on its way, or a slow one was since then."""
+        return self.busy or self._slow_at > time
 
     @property
     def connected(self) -> bool:
@@ -425,8 +431,10 @@ class Upstream:
         seconds_max *= limits.ANSWERED_CALL_FACTOR if self.patient() else 1
         for connection in (*self._full, *self._with_room):
             if asleep > limits.STALL_SECONDS_MAX:
-                connection.moved_at += asleep  # the machine stood still, and with it the service
+                connection.moved_at = min(now, connection.moved_at + asleep)  # the service stood still, too
             connection.expire(now, seconds_max, self._events_seconds_max)
+        if self.waiting_seconds > limits.SERVICE_WATCH_SECONDS:
+            self._slow_at = now
 
     def _start(self, waiting: _Waiting) -> None:
         if self.single_use:

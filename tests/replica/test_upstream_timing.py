@@ -1,0 +1,50 @@
+"""How long calls have waited, and what else kept the service busy meanwhile."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+
+import pytest
+from tests.replica.alone import Copy
+from tests.replica.parts import Held, TinyService, hang, until
+from tests.replica.test_upstream import GET, Connect, ask
+
+from outlive import limits
+
+
+async def test_a_call_that_begins_after_a_stall_gets_no_time_for_it(
+    service: TinyService, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "STALL_SECONDS_MAX", 0.1)
+    monkeypatch.setattr(limits, "SERVICE_WATCH_SECONDS", 0.02)
+    monkeypatch.setattr(limits, "SERVICE_IDLE_SECONDS_MAX", 60)
+    one = connect(service)
+    await ask(one)
+    service.answer = hang
+    for _ in range(5):
+        time.sleep(0.1)  # noqa: ASYNC251 - the event loop stands still
+    one.call(GET, b"GET", lambda answer: None)
+    await until(lambda: len(service.got) == 2)
+    assert one.waiting_seconds >= 0
+
+
+async def test_a_command_that_waited_behind_a_read_that_is_over_is_not_set_aside(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(limits, "SERVICE_WATCH_SECONDS", 0.05)
+    copy, held = Copy(call_seconds=1.0), Held()
+    copy.tiny.answer = held.keep
+    copy.run()
+    await copy.ready()
+    reading = asyncio.create_task(ask(copy.pool))
+    await until(lambda: copy.pool.busy and copy.tiny.got)
+    copy.tiny.answer = hang
+    copy.deliver(1)
+    await until(lambda: copy.lane.waiting_seconds > 0.3)
+    held.answer_all()
+    await reading
+    copy.tiny.answer = copy.tiny.count
+    await copy.ready(1)
+    assert copy.tiny.bodies() == [b"1"]
+    await copy.close()
