@@ -334,6 +334,10 @@ def test_a_sidecar_that_contradicts_itself_is_refused(home: Path) -> None:
 @pytest.mark.parametrize(
     ("changes", "problem"),
     [
+        (
+            {"app": AppConfig("127.0.0.1:3002", [])},
+            "app.command is empty - outlive.toml - say how the sidecar starts the service",
+        ),
         ({"founders": [1, 3]}, "founder 3 is not among the peers - outlive.toml - add its address to peers"),
         (
             {"state": "directory"},

@@ -41,7 +41,7 @@ TERMS = (
     "catch-up, change, channel, checkpoint, choose, chunk, claim, client, cluster, command, commit, contradiction, "
     "core, damaged, deliver, digest, dismissed, driver, effect, engine, epoch, event, execute, fingerprint, follower, "
     "founder, frame, front, golden conversation, greeting, hand over, history, index, invariant, lag, lane, leader, "
-    "learner, life, log, manifest, member, membership, misbehaviour, misuse, mode, model, neighbour, no-op, offer, "
+    "learner, life, log, manifest, member, membership, misbehaviour, misuse, mode, model, no-op, offer, "
     "outcome, peer, persisted, pipeline, planted bug, point, prefix, preempted, problem, promise, propose, "
     "proposer, quorum, read barrier, ready, record, repair, replay, replica, reply, request, request id, rescue, "
     "restore, room, round, salvage, seed, service, session, sidecar, slot, snapshot, stamp, state driver, state "

@@ -135,10 +135,10 @@ class TlsConfig(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class AppConfig(Struct, frozen=True, forbid_unknown_fields=True):
-    """The service beside a sidecar. Without a command it is a neighbour that somebody else starts."""
+    """The service beside a sidecar. The sidecar starts it, since nothing else proves that it starts empty."""
 
     address: Address
-    command: Words | None = None
+    command: Words
     env: Annotated[dict[str, str], Meta(description="a table of strings")] = {}
     """Added to the sidecar's own environment, beside PORT and its kin."""
     ready: OptionalTarget = ""
@@ -549,6 +549,8 @@ def _contradictions(config: SidecarConfig, where: str) -> list[str]:
         for founder in config.founders or ()
         if str(founder) not in config.peers
     ]
+    if not config.app.command:
+        problems.append(f"app.command is empty - {where} - say how the sidecar starts the service")
     if config.state == "directory" and config.app.state_dir is None:
         problems.append(f"state is directory without app.state_dir - {where} - name the directory that holds the state")
     if config.state == "contract" and config.app.pipeline > 1:

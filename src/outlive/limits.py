@@ -245,9 +245,8 @@ SERVICE_WATCH_SECONDS = 0.5
 PROCESS_POLL_SECONDS = 0.002
 """Whether all processes of a service that was killed are gone is looked at this often."""
 
-NEIGHBOUR_WATCH_SECONDS = 0.1
-"""Whether a neighbour service listens is looked at this often: off loopback, a restart in between would
-go unseen. A child's end is told by the kernel."""
+CHECKPOINT_SETTLE_SECONDS = 0.2
+"""A checkpoint counts only so long after its capture: a service that ended meanwhile is found out by then."""
 
 SERVICE_CONNECT_SECONDS_MAX = 5.0
 """A connection to the service, which is next door, is up within this time or counts as refused."""

@@ -26,7 +26,6 @@ STATUS: dict[str, Any] = {
     "role": "leader",
     "leader": "r1",
     "unreached": [],
-    "service_restart_wanted": False,
     "refused": {"overloaded": 3, "bad_request": 1},
     **{key: number for number, key in enumerate((*GAUGES, *COUNTERS), 10)},
 }
@@ -92,12 +91,6 @@ def test_readiness_tells_its_reasons_when_asked(desk: Desk) -> None:
     assert status == 503
     told = ["state: replaying", "applied: 5", "lag: 7", "leader: unknown", "unreached: r2, r3"]
     assert body.decode().splitlines() == told
-
-
-def test_a_neighbour_that_must_restart_fails_its_probe(desk: Desk) -> None:
-    assert desk.get("/livez/service") == (200, b"ok\n")
-    desk.status["service_restart_wanted"] = True
-    assert desk.get("/livez/service") == (503, b"restart wanted\n")
 
 
 def test_the_status_is_json(desk: Desk) -> None:

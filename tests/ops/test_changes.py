@@ -49,7 +49,7 @@ class InProcess:
             data_dir=str(self.cluster.directory_of(ReplicaId(number))),
             client=client,
             admin=admin,
-            app=AppConfig(app),
+            app=AppConfig(app, ["app"]),
         )
 
     async def start(self, name: str) -> None:

@@ -30,7 +30,7 @@ def config(tmp_path: Path, **changes: Any) -> SidecarConfig:
         "data_dir": str(tmp_path / "data"),
         "client": "127.0.0.1:8001",
         "admin": "127.0.0.1:9001",
-        "app": AppConfig("127.0.0.1:3001", state_dir=str(tmp_path / "app")),
+        "app": AppConfig("127.0.0.1:3001", ["app"], state_dir=str(tmp_path / "app")),
     }
     return SidecarConfig(**(given | changes))
 
@@ -68,31 +68,20 @@ def test_a_service_is_told_where_its_own_front_is(tmp_path: Path, client: str, u
     assert compose.agreed_environment(config(tmp_path, client=client))["OUTLIVE_FRONT"] == url
 
 
-async def test_a_neighbour_that_outlived_its_sidecar_is_not_taken_for_a_fresh_one(tmp_path: Path) -> None:
-    """The log may not tell yet that anything was executed. It would be executed once more."""
-    service = TinyService()
-    await service.start()
-    made = config(tmp_path, app=AppConfig(service.address))
-    fresh, closes = [], []
+async def test_what_was_learnt_of_a_services_connections_is_remembered(tmp_path: Path) -> None:
+    made, closes = config(tmp_path), []
     for _ in range(2):
         order, mesh = compose.ordering(made, None, on_broken=lambda error: None)
         copy = compose.copy(made, order, mesh, compose.shares(made, 1 << 20), lambda seconds: None)
-        fresh.append(await copy.service.has_ended())
         closes.append(copy.lane.single_use)
         copy.recovery.on_single_use()
         copy.majority.close()
         await order.close()
-    await service.stop()
-    assert fresh == [True, False]
-    assert closes == [False, True], "what was learnt of its connections is remembered"
+    assert closes == [False, True]
 
 
-@pytest.mark.parametrize("command", [["app"], None])
-async def test_only_our_own_child_with_files_in_its_directory_can_be_emptied(
-    tmp_path: Path, command: list[str] | None
-) -> None:
-    app = AppConfig("127.0.0.1:3001", command=command, state_dir=str(tmp_path / "app"))
-    made = config(tmp_path, state="contract", app=app)
+async def test_only_a_service_with_files_in_its_directory_can_be_emptied(tmp_path: Path) -> None:
+    made = config(tmp_path, state="contract")
     order, mesh = compose.ordering(made, None, on_broken=lambda error: None)
     copy = compose.copy(made, order, mesh, compose.shares(made, 1 << 20), lambda seconds: None)
     (tmp_path / "app").mkdir()
@@ -101,7 +90,7 @@ async def test_only_our_own_child_with_files_in_its_directory_can_be_emptied(
     with_files = copy.recovery.can_be_emptied()
     copy.majority.close()
     await order.close()
-    assert (while_empty, with_files) == (False, command is not None)
+    assert (while_empty, with_files) == (False, True)
 
 
 @pytest.mark.parametrize(("answers", "may_leave"), [("majority", 0), ("first", 1)])
@@ -160,7 +149,7 @@ def test_certificates_secure_the_admin_listener(tmp_path: Path) -> None:
 
 
 def test_hooks_find_the_port_in_their_words_and_variables(tmp_path: Path) -> None:
-    app = AppConfig("127.0.0.1:3001", env={"LISTEN": ":{port}"})
+    app = AppConfig("127.0.0.1:3001", ["app"], env={"LISTEN": ":{port}"})
     hooks = SnapshotConfig(driver="command", capture=["sh", "-c", "echo {port} $LISTEN"], restore=["true"])
     driver, state = compose.driver(config(tmp_path, app=app, snapshot=hooks)), io.BytesIO()
     assert driver is not None
@@ -172,7 +161,7 @@ def test_hooks_find_the_port_in_their_words_and_variables(tmp_path: Path) -> Non
 async def test_a_contract_service_is_sent_no_sample_reads(tmp_path: Path, state: str, count: int) -> None:
     service = TinyService()
     await service.start()
-    samples = compose.samples(config(tmp_path, state=state, app=AppConfig(service.address)))
+    samples = compose.samples(config(tmp_path, state=state, app=AppConfig(service.address, ["app"])))
     samples.hear([b"GET / HTTP/1.1\r\nHost: service\r\n"])
     taken = await asyncio.to_thread(samples.take, 1)
     await service.stop()

@@ -106,7 +106,6 @@ def test_a_number_that_only_equals_the_port_is_left_alone(tmp_path: Path, line: 
         ({}, ""),
         ({"state": "directory"}, ""),
         ({"state": "contract"}, ""),
-        ({"app": AppConfig("127.0.0.1:3001")}, "somebody else starts the service"),
         (
             {"app": AppConfig("127.0.0.1:3001", command=["app"])},
             "without app.place, a second copy would write where the living one does",

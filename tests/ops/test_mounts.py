@@ -63,7 +63,7 @@ def test_what_is_mounted_in_a_project_is_read_only_too(tmp_path: Path) -> None:
 def test_the_replicated_files_are_at_their_path_though_the_users_directories_are_gone(tmp_path: Path) -> None:
     own, work = tmp_path / "own", tmp_path / "work"
     work.mkdir()
-    app = AppConfig("127.0.0.1:4", protected=str(tmp_path / "gone"))
+    app = AppConfig("127.0.0.1:4", ["app"], protected=str(tmp_path / "gone"))
     settings = config(tmp_path, app=app, files=FilesConfig(str(own), str(work), "127.0.0.1:5"))
     subprocess.run(["touch", own / "file"], preexec_fn=functools.partial(enter_mounts, settings), check=True)
     assert ([*own.iterdir()], [*work.iterdir()]) == ([], [work / "file"])
@@ -72,7 +72,7 @@ def test_the_replicated_files_are_at_their_path_though_the_users_directories_are
 @pytest.mark.parametrize("on_a_server", [False, True])
 def test_a_service_cannot_delete_the_log_beside_its_working_directory(tmp_path: Path, on_a_server: bool) -> None:
     home, protected = (None, str(tmp_path / "project")) if on_a_server else (str(tmp_path), None)
-    app = AppConfig("127.0.0.1:4", home=home, protected=protected)
+    app = AppConfig("127.0.0.1:4", ["app"], home=home, protected=protected)
     for name in ("data", "place"):
         (tmp_path / name).mkdir()
     (tmp_path / "data" / "log").touch()

@@ -324,7 +324,6 @@ class Process:
     def __init__(self, tiny: TinyService) -> None:
         self.pid: int | None = None
         self.restarts = 0
-        self.restart_wanted = False
         self.is_proxied = False
         self.tiny = tiny
         self.lives: list[list[bytes]] = []

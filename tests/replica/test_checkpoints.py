@@ -31,7 +31,7 @@ FAR = 1 << 60
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("SWEEP_SECONDS", "TICK_SECONDS", "NEIGHBOUR_WATCH_SECONDS"):
+    for name in ("SWEEP_SECONDS", "TICK_SECONDS", "CHECKPOINT_SETTLE_SECONDS"):
         monkeypatch.setattr(limits, name, 0.005)
 
 
@@ -263,7 +263,7 @@ async def test_a_state_that_may_be_anothers_is_thrown_away(gated: Copy, gate: Ga
 async def test_one_that_comes_due_before_the_last_is_finished_is_left_out(
     copy: Copy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "NEIGHBOUR_WATCH_SECONDS", 0.5)
+    monkeypatch.setattr(limits, "CHECKPOINT_SETTLE_SECONDS", 1.0)
     copy.run()
     copy.deliver(*range(1, 36))
     await copy.ready(35)

@@ -27,7 +27,7 @@ PARTED = DrillReport("parted", difference=Difference("/notes/3", "row 1", IDS))
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("SWEEP_SECONDS", "TICK_SECONDS", "NEIGHBOUR_WATCH_SECONDS"):
+    for name in ("SWEEP_SECONDS", "TICK_SECONDS", "CHECKPOINT_SETTLE_SECONDS"):
         monkeypatch.setattr(limits, name, 0.002)
     monkeypatch.setattr(limits, "SNAPSHOT_TELL_SECONDS", 0.01)
 

@@ -130,7 +130,7 @@ async def test_no_read_goes_to_a_service_that_is_still_starting(contract: Copy, 
 
 
 async def test_a_read_of_a_service_that_is_to_be_rebuilt_is_refused(copy: Copy, service: TinyService) -> None:
-    """A neighbour's service may answer on for a while, from a state that differs."""
+    """A service may answer on for a moment, from a state that differs."""
     held = Held()
     service.answer = held.keep
     copy.take()

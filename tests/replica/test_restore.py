@@ -30,7 +30,7 @@ from outlive.types import Batch, ReplicaId, Slot
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("SWEEP_SECONDS", "TICK_SECONDS", "NEIGHBOUR_WATCH_SECONDS", "BACKOFF_SECONDS_MIN"):
+    for name in ("SWEEP_SECONDS", "TICK_SECONDS", "CHECKPOINT_SETTLE_SECONDS", "BACKOFF_SECONDS_MIN"):
         monkeypatch.setattr(limits, name, 0.005)
     monkeypatch.setattr(limits, "SNAPSHOT_TELL_SECONDS", 0.02)
 

@@ -22,7 +22,6 @@ from tests.replica.parts import TinyService, free_address, until
 from outlive import limits
 from outlive.errors import Misuse, NetworkRefused, StorageBroken
 from outlive.replica.heartbeat import LOOK_SECONDS, listens
-from outlive.replica.neighbour import NeighbourService
 from outlive.replica.place import Place
 from outlive.replica.processes import processes_of
 from outlive.replica.service import NOT_UP, ChildService
@@ -271,9 +270,6 @@ async def test_a_service_may_listen_on_ipv6(children: Children) -> None:
     program = UNREADY.replace('create_server(("127.0.0.1",', 'create_server(family=socket.AF_INET6, address=("::1",')
     child = children.make(program, ready="/ready", READY_AT="1")
     await child.start_fresh()
-    neighbour = NeighbourService(children.address, presumed_fresh=True)
-    await neighbour.wait_listening()
-    await neighbour.close()
 
 
 @pytest.mark.parametrize(("program", "place"), [(ELSEWHERE, r"127.0.0.1:\d+"), (ON_IPV6, r"\[::1\]:\d+")])
@@ -484,14 +480,6 @@ async def test_a_port_of_which_nothing_can_be_told_is_not_taken_for_free(
     child = children.make()
     with no_descriptors_left(), pytest.raises(NetworkRefused):
         await child.start_fresh()
-
-
-# --- neighbours ------------------------------------------------------------------------------------------------------
-
-
-@pytest.fixture(autouse=True)
-def watchful(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "NEIGHBOUR_WATCH_SECONDS", 0.01)
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])

@@ -83,7 +83,7 @@ class Errands:
         if gate is None:
             raise NOT_HERE
         service = self._executor.service
-        assert isinstance(service, ChildService), "nobody else's service is executed here"
+        assert isinstance(service, ChildService), "the simulator runs no commands"
         return Command(await service.start_beside(command, streams), gate)
 
 

@@ -1,7 +1,6 @@
 """The admin listener of one sidecar: liveness, readiness, status and metrics.
 
-`/livez` says that the process runs, and never depends on a quorum; `/readyz` that the copy may serve clients;
-`/livez/service` fails while a neighbour service has to be restarted, for the liveness probe of its container.
+`/livez` says that the process runs, and never depends on a quorum; `/readyz` that the copy may serve clients.
 `/healthcheck` is `/readyz` with the status codes that K8ShMiR's probes know. Metric names follow the Prometheus
 conventions: one prefix, base units.
 """
@@ -68,7 +67,6 @@ class Admin:
         self._pages: dict[bytes, Callable[[bool], Outcome]] = {
             b"/livez": lambda verbose: Outcome(200, _TEXT, b"ok\n"),
             b"/healthz": lambda verbose: Outcome(200, _TEXT, b"ok\n"),
-            b"/livez/service": self._service,
             b"/readyz": lambda verbose: self._ready(verbose, 503),
             b"/healthcheck": lambda verbose: self._ready(verbose, 412),
             b"/status": lambda verbose: Outcome(200, _JSON, msgspec.json.encode(self._status()) + b"\n"),
@@ -88,10 +86,6 @@ class Admin:
             respond(_NOT_ALLOWED, b"Allow: GET, HEAD\r\n", False)
         else:
             respond(_NOT_FOUND if page is None else page(query == b"verbose"), b"", False)
-
-    def _service(self, _: bool) -> Outcome:
-        wanted = self._status()["service_restart_wanted"]
-        return Outcome(503, _TEXT, b"restart wanted\n") if wanted else Outcome(200, _TEXT, b"ok\n")
 
     def _ready(self, verbose: bool, otherwise: int) -> Outcome:
         status = self._status()

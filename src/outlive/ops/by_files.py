@@ -54,7 +54,7 @@ class ByFiles:
         self._ordering = ordering
         data_dir = Path(config.data_dir)
         processes = processes_of(data_dir)
-        self._service = compose.service(config, presumed_fresh=False, processes=processes)
+        self._service = compose.service(config, processes)
         other_path = os.path.realpath(files.own) if config.app.protected else files.shown or files.mounted
         shown = Path(other_path) if other_path else None
         address, link = split_address(config.app.address), Path(files.link) if files.link else None
@@ -150,7 +150,6 @@ class ByFiles:
             "executes": self._copy.executor.gate is not None,
             "not_replicated": self._copy.executor.warnings.files if self._copy.executor.gate else [],
             "app_pid": service.pid,
-            "service_restart_wanted": service.restart_wanted,
             "restarts": service.restarts,
             "connections": len(self._front),
             "refused": {},

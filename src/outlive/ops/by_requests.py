@@ -112,7 +112,6 @@ class ByRequests:
             "lag": copy.recovery.lag,
             "state_mode": self._config.state,
             "app_pid": copy.service.pid,
-            "service_restart_wanted": copy.service.restart_wanted,
             "restarts": copy.service.restarts,
             "several_workers": isinstance(copy.service, ChildService) and copy.service.several_workers,
             "why_not_up": copy.service.why_not_up if isinstance(copy.service, ChildService) else "",

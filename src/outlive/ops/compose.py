@@ -38,12 +38,11 @@ from outlive.replica.checkpoints import Schedule
 from outlive.replica.desk import AnswerDesk, World
 from outlive.replica.drivers import CommandDriver, DirectoryDriver, HttpDriver, StateDriver
 from outlive.replica.majority import DIRECTORY_NAME, MajorityOptions
-from outlive.replica.neighbour import NeighbourService
 from outlive.replica.place import Place
 from outlive.replica.processes import Processes, processes_of
 from outlive.replica.read_back import ReadBack
 from outlive.replica.samples import Samples
-from outlive.replica.service import ChildService, Service
+from outlive.replica.service import ChildService
 from outlive.replica.wiring import Copy, CopyOptions, Saving
 from outlive.storage import Identity, LogStore
 from outlive.storage.snapshots import WHOLE, SnapshotStore, retire
@@ -118,18 +117,9 @@ def ordering(
     return EmbeddedOrdering(me, core, codec, store, mesh, recovered, on_broken), mesh
 
 
-def service(config: SidecarConfig, *, presumed_fresh: bool, processes: Processes | None = None) -> Service:
-    """The service's process, ours or a neighbour's; `processes` are given by who has them stand still."""
+def service(config: SidecarConfig, processes: Processes | None = None) -> ChildService:
+    """The service's process; `processes` are given by who has them stand still."""
     app = config.app
-    if app.command is None:
-        return NeighbourService(
-            app.address,
-            app.ready,
-            app.start_seconds,
-            presumed_fresh=presumed_fresh,
-            keeps_state=config.state == "contract",
-            call_seconds=config.call_seconds,
-        )
     pid = os.getpid()
 
     def before_exec() -> None:
@@ -171,8 +161,6 @@ def driver(config: SidecarConfig) -> StateDriver | None:
     if snapshot.driver == "command":
         environment = _environment(config)
         processes = processes_of(Path(config.data_dir))
-        if app.command is None:
-            processes.kill()  # hooks of an earlier sidecar; where we start the service, that ends them
         directory, enter = place(config).directory, functools.partial(enter_mounts, config)
         capture, restore = with_port(snapshot.capture, app.address), with_port(snapshot.restore, app.address)
         return CommandDriver(capture, restore, environment, processes, directory, enter)
@@ -282,17 +270,15 @@ def copy(
         passes_max=share.passed,
         tunnels_max=share.tunnels,
     )
-    founds = order.first_life and bool(founders(config).voters)  # beside one that joins, an old copy may still run
-    process = service(config, presumed_fresh=founds)
+    process = service(config)
     world = World(lambda: time.time_ns() // 1_000_000, random.SystemRandom())
     kept = saving(config)
     if kept is None and not order.base.slot and (old := [*Path(config.data_dir, "snapshots").glob(f"*{WHOLE}")]):
         retire(old)  # a run without a driver may be the cure for what they lack
         log.warning("without a driver the log is executed, and old snapshots are moved to snapshots.unused")
     made = Copy(order, mesh, process, options, kept, world, observe)
-    if isinstance(process, ChildService):
-        made.recovery.can_be_emptied = place(config).uses_state_dir
-    if config.state == "volatile" and isinstance(process, ChildService):
+    made.recovery.can_be_emptied = place(config).uses_state_dir
+    if config.state == "volatile":
         process.watches_late_workers = True
         if made.checkpoints:
             made.checkpoints.has_new_worker = process.has_new_worker

@@ -48,8 +48,6 @@ def why_not(config: SidecarConfig) -> str:
     """Say why there are no drills; empty if there are."""
     if not config.snapshot.drill:
         return "snapshot.drill is false"
-    if config.app.command is None:
-        return "somebody else starts the service"
     return "" if config.app.place else "without app.place, a second copy would write where the living one does"
 
 
@@ -136,7 +134,7 @@ def stand_in_config(config: SidecarConfig, home: Path) -> SidecarConfig:
         app=msgspec.structs.replace(
             app,
             address=f"{ports.HOST}:{free.app}",
-            command=moved(app.command or ()),
+            command=moved(app.command),
             env=dict(variable.split("=", 1) for variable in variables) | {"OUTLIVE_REPLICA": home.name},
             start_seconds=limits.DRILL_SILENCE_SECONDS_MAX,
             state_dir=state_dir,

@@ -61,7 +61,7 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path) -> DrillRepo
     driver = compose.driver(config)
     assert driver is not None
     # Directories that need not last are not flushed to the disk.
-    service = compose.service(msgspec.structs.replace(config, state="volatile"), presumed_fresh=False)
+    service = compose.service(msgspec.structs.replace(config, state="volatile"))
     address, depth, ignored = config.app.address, config.app.pipeline, config.snapshot.ignore
     http, samples = compose.http_limits(config), compose.samples(config)
     stand_in = StandIn(work, service, driver, address, http, config.state, samples, depth, ignored, homes(work))

@@ -181,8 +181,7 @@ class Checkpoints:
             if self.has_new_worker is not None and await asyncio.to_thread(self.has_new_worker):
                 raise Misbehaviour("the service has a new worker, which may be empty", "`outlive kill` it, not reload")
             chunks = await asyncio.to_thread(_write_sessions, writer, sessions)
-            # A neighbour that was restarted while it was read is found out by then.
-            await asyncio.sleep(2 * limits.NEIGHBOUR_WATCH_SECONDS)
+            await asyncio.sleep(limits.CHECKPOINT_SETTLE_SECONDS)
             while stretch == self._applier.stretch and self._agreement.confirmed < facts.base.index:
                 await asyncio.sleep(limits.SWEEP_SECONDS)  # what the majority may undo is never restored
             if stretch != self._applier.stretch or self._halted or self.is_dying():

@@ -1,4 +1,4 @@
-"""The service's process: started, watched and restarted as our child. `neighbour` is for one that others start.
+"""The service's process: started, watched and restarted as our child.
 
 A child dies with its sidecar. It may be several processes, and the end of any that listened once it was ready is its
 end (see `listeners`): on its own port, or on any if its state may be in memory. All that it has started is killed
@@ -65,7 +65,6 @@ class Service(Protocol):
 
     pid: int | None
     restarts: int
-    restart_wanted: bool
     is_proxied: bool
     """A watched process listens on another port only, as an application server does behind nginx."""
 
@@ -128,7 +127,6 @@ class ChildService:
     ) -> None:
         self.pid: int | None = None
         self.restarts = 0
-        self.restart_wanted = False
         self.is_proxied = False
         self.several_workers = False
         self.why_not_up = ""

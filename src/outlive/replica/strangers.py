@@ -6,14 +6,12 @@ The question comes up with every connection to the service, so it goes to sock_d
 from __future__ import annotations
 
 import functools
-import ipaddress
 import os
 import socket
 import struct
 import threading
 from collections.abc import Callable, Collection, Iterator
 
-from outlive.addresses import is_loopback
 from outlive.replica.listeners import sockets_at, target
 
 _NETLINK_SOCK_DIAG, _TCPDIAG_GETSOCK, _DUMP, _LISTEN = 4, 18, 0x301, 1 << 10
@@ -54,16 +52,6 @@ class Strangers:
             return True
         self._harmless = sockets
         return False
-
-
-def sockets_for(host: str, port: int) -> set[str]:
-    """Return the sockets that may take a connection to a loopback address. For any other the kernel can't tell."""
-    if not is_loopback(host):
-        return set()
-    addresses = (ipaddress.ip_address(one).packed for one in (("127.0.0.1", "::1") if host == "localhost" else (host,)))
-    hosts = [address if len(address) == 16 else _IPV4 + address for address in addresses]
-    sockets = listening_sockets(port).items()
-    return {one for one, at in sockets if any(host.startswith(_WILDCARDS.get(at, at)) for host in hosts)}
 
 
 def listening_sockets(port: int = 0) -> dict[str, bytes]:

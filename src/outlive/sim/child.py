@@ -33,7 +33,6 @@ class Child:
     def __init__(self, launch: Launch, rng: random.Random) -> None:
         self.pid: int | None = None
         self.restarts = 0
-        self.restart_wanted = False
         self.is_proxied = False
         self.program: Program | None = None
         self.kept = State()
