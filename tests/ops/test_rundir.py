@@ -369,3 +369,23 @@ def test_a_service_is_restored_if_another_version_has_run_since_the_snapshot(tmp
     directory.admit(cluster, one, keep_log=keep_log, contract=True)
     assert not own.exists()
     assert (tmp_path / "before-2" / "r1" / "app").exists()
+
+
+@pytest.mark.parametrize("served", [False, True])
+def test_a_version_that_comes_back_is_told_where_its_own_state_is(tmp_path: Path, served: bool) -> None:
+    """The one in between may have lost all of it, and its snapshot stands for the log."""
+    directory, one, two = RunDirectory(tmp_path), Version(["one"], {}), Version(["two"], {})
+    cluster = directory.admit(with_a_snapshot(directory, one), two)
+    assert not directory.warnings
+    if served:
+        (replica,) = directory.stopped(cluster)
+        with closing(LmdbStore(*replica)) as store:
+            store.commit([Persist(1, BALLOT, [(2, value(2))], 2)])
+        made(
+            SnapshotStore(replica.directory / "snapshots", cluster.cluster),
+            2,
+            cluster=cluster.cluster,
+            version=two.digest,
+        )
+    directory.admit(cluster, one)
+    assert [line.rpartition(" ")[2] for line in directory.warnings] == [str(tmp_path / "before-1")] * served

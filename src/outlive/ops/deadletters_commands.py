@@ -89,6 +89,7 @@ def drop(indices: Indices, data_dir: DataDir = None, admin: Admin = None, tls: T
     answered before the sidecars started anew: if it was, its effect is lost, and with it what its client was told.
 
     One that "ends later" was answered. To drop it takes that write back, and later ones may then do something else.
+    Either kind stays listed until it is retried, or dropped once more.
     """
     for index in dict.fromkeys(indices):  # a second drop would forget a request that the first has set aside
         answer = _ask(data_dir, admin, tls, f"/{index}/drop", "POST")

@@ -98,7 +98,7 @@ class RunDirectory:
         self.kept: Path | None = None
         """Where the log and the snapshots of the version before are, if this run has exchanged it."""
         self.warnings: list[str] = []
-        """Which copies lost a state of their own in that exchange."""
+        """What the operator should check after that exchange."""
         self._lock: IO[bytes] | None = None
 
     @property
@@ -258,6 +258,7 @@ class RunDirectory:
         """
         if cluster.versions[:1] == [version]:
             return cluster
+        self._warn_of_return(cluster, version)
         if cluster.versions and not keep_log:
             change = cluster.versions[0].change_to(version)
             self._refuse_if_lacking(cluster, change, ignored)
@@ -273,6 +274,24 @@ class RunDirectory:
         cluster = msgspec.structs.replace(cluster, versions=[version], may_have_migrated=False)
         self.remember(cluster)
         return cluster
+
+    def _warn_of_return(self, cluster: ClusterInfo, version: Version) -> None:
+        """Name the data that this version left at a deploy. Who rolls back a lossy one expects to get that again."""
+        left = [before for before in map(RunDirectory, self.path.glob("before-*")) if before._is_of(cluster, version)]
+        if left and self._earlier_version(cluster) != version.digest:
+            last = max((before.path for before in left), key=lambda path: (len(path.name), path.name))
+            self.warnings.append(
+                "this version ran here before, and goes on from the state that a later one left, with whatever that"
+                f" has lost; for its own last state, without the writes since, use --data-dir {last}"
+            )
+
+    def _is_of(self, cluster: ClusterInfo, version: Version) -> bool:
+        """Say whether this `before-N` holds what that version left of that cluster."""
+        try:
+            known = self.known_cluster()
+        except (Broken, OSError):
+            return False  # it can't be run either
+        return known is not None and (known.cluster, known.versions[:1]) == (cluster.cluster, [version])
 
     def _refuse_if_lacking(self, cluster: ClusterInfo, change: str, ignored: Sequence[str]) -> None:
         """Raise IdentityRefused if the newest snapshot of any replica is known to leave state out.

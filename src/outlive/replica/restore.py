@@ -124,7 +124,8 @@ class Restorer:
         if self.tried[snapshot.hash] > limits.RESTORES_MAX:
             del self.tried[snapshot.hash]
             self._store.doubt(snapshot)
-            raise RestoreFailed(f"no service has lived with snapshot {snapshot.index}: another one is tried")
+            what = f"the service ended {limits.RESTORES_MAX} times in a row after it got snapshot {snapshot.index}"
+            raise RestoreFailed(f"{what}: a later request may be to blame, but an earlier start is tried, too")
         loop = asyncio.get_running_loop()
         started_at = loop.time()
         try:
