@@ -497,6 +497,25 @@ async def test_upgrades_past_the_bound_are_refused_and_a_closed_replica_takes_no
     assert answers[2] == (NOT_READY, None)
 
 
+async def test_no_stream_begins_while_a_command_is_in_question(copy: Copy) -> None:
+    """It could keep the service from the command's trial."""
+    answers: list[Outcome] = []
+    copy.applier.majority.rulings.failed(1, "ended")
+    copy.desk.upgrade(call(method=b"GET"), None, float("inf"), lambda outcome, _: answers.append(outcome))
+    assert answers == [NOT_READY]
+
+
+async def test_a_stream_counts_as_other_work_also_once_it_is_over(copy: Copy, service: TinyService) -> None:
+    service.answer = raw(http(b"", 401))
+    since, was_busy = asyncio.get_running_loop().time(), copy.tunnels.was_busy_since
+    assert not was_busy(since)
+    copy.desk.upgrade(call(method=b"GET"), None, float("inf"), lambda *_: None)
+    assert was_busy(since)
+    await until(lambda: not copy.desk.statistics().tunnels)
+    assert was_busy(since)
+    assert not was_busy(asyncio.get_running_loop().time())
+
+
 async def test_bytes_past_the_bound_are_refused_until_there_is_room(
     copy: Copy, monkeypatch: pytest.MonkeyPatch
 ) -> None:

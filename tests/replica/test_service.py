@@ -20,6 +20,7 @@ from structlog.testing import capture_logs
 from tests.replica.parts import TinyService, free_address, until
 
 from outlive import limits
+from outlive.addresses import split_address
 from outlive.errors import Misuse, NetworkRefused, StorageBroken
 from outlive.replica.heartbeat import LOOK_SECONDS, listens
 from outlive.replica.place import Place
@@ -511,3 +512,37 @@ async def test_a_service_is_not_started_on_a_directory_that_cannot_be_emptied(tm
     with pytest.raises(StorageBroken, match="can't be made anew"):
         await service.start_fresh()
     assert service.pid is None
+
+
+DROPS_A_CALL = """
+import os, socket, time
+server = socket.create_server(("127.0.0.1", int(os.environ["PORT"])))
+while True:
+    with server.accept()[0] as client:
+        asked = client.recv(4)
+    if asked == b"exit":
+        time.sleep(0.6)
+        break
+"""
+
+
+@pytest.mark.parametrize("asked", [b"exit", b"fail"])
+async def test_a_slow_exit_after_a_dropped_call_is_waited_for(children: Children, asked: bytes) -> None:
+    """Freeing a large heap takes long. The request would count as answered, and end the service in every replay."""
+    child = children.make(DROPS_A_CALL)
+    await child.start_fresh()
+    reader, writer = await asyncio.open_connection(*split_address(children.address))
+    writer.write(asked)
+    await reader.read()
+    writer.close()
+    assert await child.has_ended() == (asked == b"exit")
+
+
+async def test_an_address_that_this_machine_lacks_has_no_listener(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Where IPv6 is off, localhost may still stand for ::1 as well."""
+
+    async def lacking(*_: object) -> None:
+        raise OSError(errno.EADDRNOTAVAIL, "Cannot assign requested address")
+
+    monkeypatch.setattr(asyncio, "open_connection", lacking)
+    assert await listens("::1", 80) is False

@@ -230,7 +230,7 @@ async def test_a_malformed_answer_may_not_go_on_for_ever(service: TinyService) -
 @pytest.mark.parametrize("ordered", [False, True])
 @pytest.mark.parametrize(
     ("method", "status", "server"),
-    [(b"GET", 204, b"BaseHTTP/0.6 Python/3.11.7"), (b"DELETE", 204, b"gunicorn"), (b"HEAD", 200, b"any")],
+    [(b"GET", 204, b"BaseHTTP/0.6 Python/3.13.0rc1+"), (b"DELETE", 204, b"gunicorn"), (b"HEAD", 200, b"any")],
 )
 async def test_a_body_behind_an_answer_that_has_none_is_nobodys(
     service: TinyService, connect: Connect, ordered: bool, method: bytes, status: int, server: bytes

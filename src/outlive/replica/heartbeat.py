@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import socket
 from collections.abc import Callable
 
@@ -43,10 +44,9 @@ async def listens(host: str, port: int) -> bool | None:
 async def _accepts(address: str, port: int) -> bool | None:
     try:
         _, writer = await asyncio.open_connection(address, port)
-    except ConnectionRefusedError:
-        return False
-    except OSError:
-        return None
+    except OSError as error:  # localhost may stand for ::1 as well, though IPv6 is off
+        has_no_ipv6 = ":" in address and error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
+        return False if has_no_ipv6 or isinstance(error, ConnectionRefusedError) else None
     writer.close()
     with contextlib.suppress(OSError):
         await writer.wait_closed()

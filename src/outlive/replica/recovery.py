@@ -65,7 +65,7 @@ class Recovery:
         self.on_single_use: Callable[[], None] = lambda: None
         """Told that a call has taken others down with its connection, so that each needs its own."""
         self.has_passed_since: Callable[[float], bool] = lambda time: False
-        """Whether passed calls have kept the service busy since then."""
+        """Whether passed calls or streams have kept the service busy since then."""
         self.can_be_emptied: Callable[[], bool] = lambda: False
         """Whether a `contract` service can begin anew without an operator."""
         self.why_rebuilt = ""
@@ -304,11 +304,11 @@ class Recovery:
         """Judge failed calls; return why the service must be rebuilt, once one can't be settled otherwise.
 
         the call                          its command is not agreed    it is agreed, so this is a replay
-        was not sent                      inquest into earlier ones    the same
-        got no answer in time             suspect                      named, and tried again after each rebuild
-        failed, and the service ended     suspect                      inquest
-        was lost, or one of several       suspect                      tried again on a connection of its own
-        failed alone; the service lives   502 is its answer            the same, and compared with the agreed one
+        NOT_SENT                          inquest into earlier ones    the same
+        SILENT                            suspect                      named, and tried again after each rebuild
+        any other, and the service ended  suspect                      inquest
+        LOST, or one of several           suspect                      tried again on a connection of its own
+        HUNG_UP, BROKEN or MALFORMED      502 is its answer            the same, and compared with the agreed one
         """
         while True:
             failed = await self._failed.get()
@@ -323,7 +323,7 @@ class Recovery:
                 self._distrust_index()
                 self._suspect("silent", alone=not others)
                 return why
-            # A service that shuts down closes its connections before it exits, so `has_ended` waits a moment.
+            # A service that shuts down closes its connections before it exits, so `has_ended` waits for that.
             # A malformed answer is no sign of a shutdown, and that wait would hold up every later command.
             malformed = failed.fate is Fate.MALFORMED
             ended = self._service.is_dying() if malformed else await self._service.has_ended()

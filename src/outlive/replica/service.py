@@ -54,6 +54,8 @@ SHARED_PORT = "somebody else listens on a port of the service, and may have got 
 OWN_PORTS = "end that process; if it is another copy, give each its own ports"
 BACKEND_SECONDS_MAX = 10.0
 """How long a start waits for busy processes to listen. Some never do."""
+EXIT_SECONDS_MAX = 10.0
+"""A service that drops a call, and then neither reacts nor ends for so long, is taken to live."""
 LATE_WORKER_SECONDS = 0.25
 """How often a service is looked at for workers that it has started since it came up."""
 Prepare = Callable[[], Awaitable[None]]
@@ -232,13 +234,22 @@ class ChildService:
             await self.start_fresh()
 
     async def has_ended(self) -> bool:
-        """Say whether the process has died, waiting a moment for a death in progress to show."""
+        """Say whether the process has died. It is waited for while it does not react: an exit may take seconds."""
         if self._process is None:
             return True
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(limits.SERVICE_EXIT_GRACE_SECONDS):
                 await self._lives.ended.wait()
-        return self._lives.ended.is_set()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(EXIT_SECONDS_MAX):
+                while not self.is_dying() and not await self._reacts():
+                    continue
+        return self.is_dying()
+
+    async def _reacts(self) -> bool:
+        """A listening socket that is closed resets whoever waits there, which looks like a reaction."""
+        lacking = await lack(self._host, self._port, self._ready, must_react=True)
+        return not lacking and await listens(self._host, self._port) is not False
 
     def is_dying(self) -> bool:
         """Say whether one of its processes has died, or is just about to. A stranger on its port is as bad."""

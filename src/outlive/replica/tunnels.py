@@ -114,6 +114,7 @@ class Tunnels:
         self._upgrades: set[Upgrade] = set()
         """Those that are opening, and those that are tunnels by now."""
         self._opening: set[asyncio.Task[None]] = set()
+        self._last_gone_at = float("-inf")
 
     def __len__(self) -> int:
         return len(self._upgrades)
@@ -122,6 +123,10 @@ class Tunnels:
     def connected(self) -> bool:
         """Whether the service has one to look after."""
         return bool(self._upgrades)
+
+    def was_busy_since(self, time: float) -> bool:
+        """Say whether the service has one, or had one since then."""
+        return self.connected or self._last_gone_at > time
 
     @property
     def room(self) -> bool:
@@ -136,7 +141,7 @@ class Tunnels:
         `done` is called once: with an answer that goes on and what to join, or another answer alone. `deadline` is in
         the event loop's time.
         """
-        upgrade = Upgrade(self._http, call, accept, self._upgrades.discard)
+        upgrade = Upgrade(self._http, call, accept, self._on_gone)
         self._upgrades.add(upgrade)
         task = asyncio.create_task(self._open(upgrade, deadline, done))
         self._opening.add(task)
@@ -147,6 +152,10 @@ class Tunnels:
         for task in tuple(self._opening):
             task.cancel()
         await asyncio.gather(*self._opening, return_exceptions=True)
+
+    def _on_gone(self, upgrade: Upgrade) -> None:
+        self._upgrades.discard(upgrade)
+        self._last_gone_at = asyncio.get_running_loop().time()
 
     async def _open(self, upgrade: Upgrade, deadline: float, done: Callable[[Outcome, Upgrade | None], None]) -> None:
         if isinstance(await connect(self._address, lambda: upgrade), CallFailed):

@@ -32,7 +32,7 @@ BODILESS_METHODS = frozenset((*SAFE_METHODS, b"DELETE"))
 """Services may not read a body that comes with these, and then execute it as the next request."""
 FINISH_SECONDS = 1.0
 """Where nothing tells when the service is done with a call, it is once nothing has come for so long."""
-_LOOSE_FRAMING = re.compile(rb"^server: .* Python/[0-9.]+\r$", re.IGNORECASE | re.MULTILINE)
+_LOOSE_FRAMING = re.compile(rb"^server: .* Python/\S+\r$", re.IGNORECASE | re.MULTILINE)
 """Python's `http.server` leaves framing to its handlers, so its connections are used once. A body that one has not read
 would begin the next call, and one that it sends with a 204 the next answer."""
 _GUNICORN = re.compile(rb"^server: gunicorn", re.IGNORECASE | re.MULTILINE)

@@ -146,7 +146,9 @@ class Copy:
         self._single_use = options.answers / "single-use"
         self.lane.single_use = self._single_use.exists()
         self.recovery.on_single_use = self._keep_single_use
-        self.recovery.has_passed_since = self.passes.was_busy_since
+        self.recovery.has_passed_since = lambda time: (
+            self.passes.was_busy_since(time) or self.tunnels.was_busy_since(time)
+        )
         self.heartbeat = self.recovery.heartbeat = Heartbeat(
             address, options.ready, self._sign_is_due, lambda: max(self.lane.heard_at, self.pool.heard_at)
         )
