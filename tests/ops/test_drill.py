@@ -24,7 +24,7 @@ from tests.storage.made import made
 
 from outlive.config import AppConfig, SidecarConfig, SnapshotConfig, load_sidecar
 from outlive.ops import drill
-from outlive.ops.stand_in import homes
+from outlive.ops.stand_in import homes, living_path
 from outlive.replica.difference import Difference
 from outlive.replica.drill import WORK
 from outlive.replica.drivers import DirectoryDriver
@@ -251,3 +251,10 @@ def test_a_stand_in_may_name_its_own_directory_and_port_in_an_answer(replica: st
     pattern = homes(Path(replica, "data/drill/work"))
     answers = f"{replica}/data/drill/place/7 localhost:4001/7", f"{living}/place/7 localhost:3001/7"
     assert [pattern.sub(b"", answer.encode()) for answer in answers] == [b"/place/7 /7"] * 2
+
+
+def test_no_stand_in_gets_a_state_that_leads_into_the_living_copy() -> None:
+    host, state = Path("/var/lib/shop"), [b'{"file": "/var/lib/s', b'hop/app/a"}']
+    assert living_path(host, 1, state) == "/var/lib/shop/app"
+    assert not living_path(host, 1, [b'{"file": "a"}'])
+    assert not living_path(host / "r1", 1, [b"/var/lib/shop/r1/app"]), "a log file of a run may name its own place"

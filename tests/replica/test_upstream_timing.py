@@ -7,7 +7,7 @@ import time
 
 import pytest
 from tests.replica.alone import Copy
-from tests.replica.parts import Held, TinyService, hang, until
+from tests.replica.parts import Held, Request, TinyService, hang, until
 from tests.replica.test_upstream import GET, Connect, ask
 
 from outlive import limits
@@ -27,6 +27,31 @@ async def test_a_call_that_begins_after_a_stall_gets_no_time_for_it(
     one.call(GET, b"GET", lambda answer: None)
     await until(lambda: len(service.got) == 2)
     assert one.waiting_seconds >= 0
+
+
+async def test_a_connection_that_is_lost_in_a_stall_says_nothing_of_the_service(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Node's keep-alive timer fires as it wakes. Each call would get a connection of its own, for good."""
+    monkeypatch.setattr(limits, "STALL_SECONDS_MAX", 0.2)
+    monkeypatch.setattr(limits, "SERVICE_WATCH_SECONDS", 0.02)
+    copy = Copy()
+    copy.run()
+    copy.deliver(1)
+    await copy.ready(1)
+
+    async def stall_and_close(request: Request, writer: asyncio.StreamWriter) -> None:
+        copy.tiny.answer = copy.tiny.count
+        for _ in range(4):
+            time.sleep(0.1)  # noqa: ASYNC251 - the event loop stands still
+        writer.close()
+        await asyncio.sleep(0)
+
+    copy.tiny.answer = stall_and_close
+    copy.deliver(2)
+    await copy.ready(2)
+    assert (copy.process.restarts, copy.lane.single_use) == (1, False)
+    await copy.close()
 
 
 async def test_a_command_that_waited_behind_a_read_that_is_over_is_not_set_aside(

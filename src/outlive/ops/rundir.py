@@ -258,10 +258,11 @@ class RunDirectory:
         """
         if cluster.versions[:1] == [version]:
             return cluster
-        self._warn_of_return(cluster, version)
+        if way_back := self._way_back(cluster, version):
+            self.warnings.append(f"a later version has served, so check that it lost nothing; {way_back}")
         if cluster.versions and not keep_log:
             change = cluster.versions[0].change_to(version)
-            self._refuse_if_lacking(cluster, change, ignored)
+            self._refuse_if_lacking(cluster, change, ignored, way_back)
             self._refuse_if_doubted(cluster, change, version)
             self._refuse_if_at_stake(cluster, change)
             self._refuse_if_unmigrated(cluster, version)
@@ -275,15 +276,13 @@ class RunDirectory:
         self.remember(cluster)
         return cluster
 
-    def _warn_of_return(self, cluster: ClusterInfo, version: Version) -> None:
-        """Name the data that this version left at a deploy. Who rolls back a lossy one expects to get that again."""
-        left = [before for before in map(RunDirectory, self.path.glob("before-*")) if before._is_of(cluster, version)]
-        if left and self._earlier_version(cluster) != version.digest:
-            last = max((before.path for before in left), key=lambda path: (len(path.name), path.name))
-            self.warnings.append(
-                "this version ran here before, and goes on from the state that a later one left, with whatever that"
-                f" has lost; for its own last state, without the writes since, use --data-dir {last}"
-            )
+    def _way_back(self, cluster: ClusterInfo, version: Version) -> str:
+        """Name the data that this version left at a deploy, if a later one has taken a snapshot since."""
+        left = [one.path for one in map(RunDirectory, self.path.glob("before-*")) if one._is_of(cluster, version)]
+        if not left or self._earlier_version(cluster) == version.digest:
+            return ""
+        last = max(left, key=lambda path: (len(path.name), path.name))
+        return f"for the state that this version left, without the writes since, use --data-dir {last}"
 
     def _is_of(self, cluster: ClusterInfo, version: Version) -> bool:
         """Say whether this `before-N` holds what that version left of that cluster."""
@@ -293,7 +292,7 @@ class RunDirectory:
             return False  # it can't be run either
         return known is not None and (known.cluster, known.versions[:1]) == (cluster.cluster, [version])
 
-    def _refuse_if_lacking(self, cluster: ClusterInfo, change: str, ignored: Sequence[str]) -> None:
+    def _refuse_if_lacking(self, cluster: ClusterInfo, change: str, ignored: Sequence[str], way_back: str) -> None:
         """Raise IdentityRefused if the newest snapshot of any replica is known to leave state out.
 
         Two versions may have taken one at the same index, and the deploy hands on what most replicas have.
@@ -303,10 +302,11 @@ class RunDirectory:
         takers = {snapshot.manifest.version or cluster.versions[0].digest for snapshot in newest}
         known = (one.misread(by, ignored).found for by in takers or [cluster.versions[0].digest] for one in replicas)
         if found := next(filter(None, known), None):
+            mend = "first mend only the export of that version, run it with --keep-log, and write once; it gets back"
+            go_back = "if this version answers the requests since alike, add --keep-log"
             raise IdentityRefused(
                 f"{change}, and the snapshots leave state out: {not_taken_back(found.read).why} - {self.path}",
-                "first mend only the export of that version, run it with --keep-log, and write once; it gets back what"
-                " the log still holds",
+                f"{go_back}; {way_back}" if way_back else f"{mend} what the log still holds",
             )
 
     def _refuse_if_doubted(self, cluster: ClusterInfo, change: str, version: Version) -> None:

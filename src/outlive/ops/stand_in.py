@@ -10,11 +10,12 @@ It finds the stand-in's settings in HOME, and leaves a report there. What it fin
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 import re
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 import msgspec
@@ -33,6 +34,10 @@ from outlive.replica.stand_in import DrillReport, StandIn, carry_out, not_taken_
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Slot
 
+LEADS_TO_LIVING = (
+    "the state or a request names %s, so a second copy would write into the living one's files: have the service keep"
+    " relative paths, or set snapshot.drill = false"
+)
 PATIENCE = ("SERVICE_CALL_SECONDS_MAX", "CAPTURE_SECONDS_MAX", "STATE_SILENCE_SECONDS_MAX")
 """Who stands back behind others on a busy machine is slow, and nobody waits for it."""
 
@@ -72,7 +77,26 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path) -> DrillRepo
     if job == "cross-check":
         return await _cross_checked(stand_in, given, Stopped(work.parents[1], compose.identity(config)))
     end, start = given  # newest first
-    return await carry_out(stand_in, start, end, copied_log(work), copied_errors(work))
+    entries = copied_log(work)
+    data = itertools.chain(start.service(), (entry.batch.payload for entry in entries))
+    if config.app.home is None and (path := living_path(work.parents[2], config.replica, data)):
+        return DrillReport("failed", LEADS_TO_LIVING % path)
+    return await carry_out(stand_in, start, end, entries, copied_errors(work))
+
+
+def living_path(living: Path, replica: int, data: Iterable[bytes]) -> str:
+    """Return a directory of the living copy that `data` names, if one is. A stand-in would write there.
+
+    That matters on hosts, where all copies have the same path. In a run each has its own, so none may store one.
+    """
+    if living.name == f"r{replica}":
+        return ""
+    paths, before = [os.fsencode(living / name) for name in ("app", "place")], b""
+    for piece in data:
+        before = before[-len(paths[-1]) :] + piece
+        if found := next((path for path in paths if path in before), None):
+            return os.fsdecode(found)
+    return ""
 
 
 async def _cross_checked(stand_in: StandIn, given: Sequence[Snapshot], replica: Stopped) -> DrillReport:

@@ -334,7 +334,7 @@ class Recovery:
                 else:
                     self._distrust_index()
                 self._suspect("ended")  # a lost connection counts as that, too
-                if not (ended or self._lane.single_use):
+                if not (ended or self._lane.single_use or self._lane.has_just_woken):
                     log.warning("each call gets a connection of its own from now on", why=failed.why)
                     self._lane.single_use = True  # so that the failure of a connection is that of its call
                     self.on_single_use()

@@ -363,6 +363,7 @@ class Upstream:
         """A connection that was asked for before the last reset must carry nothing: its call has been given up."""
         self._queue: deque[_Waiting] = deque()
         self._swept_at = self._loop.time()
+        self._woke_at = float("-inf")
         self._sweeper = self._loop.call_later(limits.SERVICE_WATCH_SECONDS, self._sweep)
 
     def watch(self, service: Service) -> None:
@@ -388,6 +389,11 @@ class Upstream:
     def busy(self) -> bool:
         """Whether a call is on its way."""
         return any(each.busy for each in (*self._full, *self._with_room))
+
+    @property
+    def has_just_woken(self) -> bool:
+        """Whether the machine stood still a moment ago. A server then finds its kept connections idle for too long."""
+        return self._loop.time() - self._woke_at < limits.CALL_SECONDS
 
     def was_busy_since(self, time: float) -> bool:
         """Say whether a call is on its way, or a slow one was since then."""
@@ -427,10 +433,12 @@ class Upstream:
         self._sweeper = self._loop.call_later(limits.SERVICE_WATCH_SECONDS, self._sweep)
         now = self._loop.time()
         asleep, self._swept_at = now - self._swept_at - limits.SERVICE_WATCH_SECONDS, now
+        if asleep > limits.STALL_SECONDS_MAX:
+            self._woke_at = now
         seconds_max = self._seconds_max or limits.SERVICE_CALL_SECONDS_MAX
         seconds_max *= limits.ANSWERED_CALL_FACTOR if self.patient() else 1
         for connection in (*self._full, *self._with_room):
-            if asleep > limits.STALL_SECONDS_MAX:
+            if asleep > limits.STALL_SECONDS_MAX and connection.busy:  # an idle one may be about to be closed
                 connection.moved_at = min(now, connection.moved_at + asleep)  # the service stood still, too
             connection.expire(now, seconds_max, self._events_seconds_max)
         if self.waiting_seconds > limits.SERVICE_WATCH_SECONDS:

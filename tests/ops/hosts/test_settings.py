@@ -7,18 +7,22 @@ from pathlib import Path
 import pytest
 
 from outlive.config import HostConfig, RunConfig
-from outlive.errors import IdentityRefused
+from outlive.errors import IdentityRefused, Misuse
 from outlive.ops.hosts import seat
-from outlive.ops.hosts.settings import lay_out, name_of, record
+from outlive.ops.hosts.settings import lay_out, name_of, record, refuse_wrong
 from outlive.storage.identity import MARKER_NAME
 
 
-def start(home: Path, command: str, files: str = "", *, keep_log: str = "") -> str:
+def start(home: Path, command: str, files: str = "", *, keep_log: str = "", contract: bool = True) -> str:
     """Return the name by which `keep_log` accepts what is served."""
     (home / "host" / "data").mkdir(parents=True, exist_ok=True)
     host, data_dir = HostConfig(keep_log=keep_log), str(home / "host")
     run = RunConfig(
-        command=[command], files=files, data_dir=data_dir, host=host, state="volatile" if files else "contract"
+        command=[command],
+        files=files,
+        data_dir=data_dir,
+        host=host,
+        state="contract" if contract and not files else "volatile",
     )
     _, served = lay_out(run, seat.Seat("bank", "token", "bank-1", replica=4))
     record(served, home / "host" / "data")
@@ -72,3 +76,19 @@ def test_a_service_that_wrote_in_its_old_place_is_rebuilt_whole(home: Path, has_
     as_told(home, "two")
     assert (home / "host" / "app").exists() != has_written
     assert (home / "host" / "state-1" / "app").exists() == has_written
+
+
+@pytest.mark.parametrize(("contract", "why"), [(True, "gets every write again"), (False, "did not keep its own state")])
+def test_a_service_does_not_leave_or_enter_the_contract_by_accident(home: Path, contract: bool, why: str) -> None:
+    start(home, "one", contract=contract)
+    with pytest.raises(IdentityRefused, match=why) as refusal:
+        start(home, "one", contract=not contract)
+    start(home, "one", contract=not contract, keep_log=refusal.value.hint.partition("OUTLIVE_HOST_KEEP_LOG=")[2])
+
+
+def test_by_requests_a_service_does_not_run_in_a_writable_root(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """What it has written there would meet the replay."""
+    monkeypatch.chdir("/")
+    host = HostConfig(cluster="bank", name="one", hosts=["one"], insecure=True, version="1")
+    with pytest.raises(Misuse, match="would run in / itself"):
+        refuse_wrong(RunConfig(command=["true"], data_dir=str(home / "host"), host=host))

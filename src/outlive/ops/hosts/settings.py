@@ -35,7 +35,7 @@ log = structlog.get_logger(room="hosts")
 REMOVED = "removed"
 DIRECTORIES = ("data", "project", "place", "app", WORK, REMOVED)
 VERSION = "version.json"
-BY_FILES = "files at "
+BY_FILES, CONTRACT = "files at ", " in state contract"
 
 
 class Served(msgspec.Struct, frozen=True):
@@ -44,11 +44,13 @@ class Served(msgspec.Struct, frozen=True):
     files: str
     """Where the service finds the replicated files; empty by requests."""
     version: Version
+    contract: bool = False
+    """The service keeps its own state."""
 
     @property
     def rules(self) -> str:
         """Equal at two hosts if they make the same of the log."""
-        return BY_FILES + self.files if self.files else self.version.digest
+        return BY_FILES + self.files if self.files else self.version.digest + CONTRACT * self.contract
 
 
 def name_of(rules: str) -> str:
@@ -81,10 +83,20 @@ def refuse_wrong(run: RunConfig) -> None:
         raise Misuse("a host could never start a second time - storage", 'use "sync" or "async"')
     layout.refuse_missing_program(run.command)
     _refuse_shared_directory(run)
+    if _runs_in_place(run) and not run.files:
+        _refuse_unless_sealed(run)
 
 
 def _runs_in_place(run: RunConfig) -> bool:
     return bool(run.host.mounted) or Path.cwd() == Path("/")
+
+
+def _refuse_unless_sealed(run: RunConfig) -> None:
+    """`/` can't be copied. So what the service writes there would meet the replay, and new code would go unnoticed."""
+    if not (run.host.version and os.statvfs(".").f_flag & os.ST_RDONLY):
+        what = f"the service would run in {Path.cwd()} itself, where its files outlast a start - working directory"
+        hint = "start in the service's own directory (WORKDIR); or make the root read-only, and set host.version"
+        raise Misuse(what, hint)
 
 
 def _refuse_shared_directory(run: RunConfig) -> None:
@@ -109,7 +121,8 @@ def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
     layout.refuse_unreached_files(run, project)
     digests = project.copy(home / "project.new") if project else {}
     known_as = mounted or (project and ("." if project.whole else project.link_to_files)) or "{files}"
-    served = Served(known_as if files else "", Version(run.command, digests | {"host.version": run.host.version}))
+    version = Version(run.command, digests | {"host.version": run.host.version})
+    served = Served(known_as if files else "", version, run.state == "contract")
     _admit(run, seat, served, home / "data")
     if project is not None:
         replace_project(home / "project", home / "project.new", [home])
@@ -124,8 +137,7 @@ def _admit(run: RunConfig, seat: Seat, now: Served, data: Path) -> None:
             raise IdentityRefused(f"the log here is of the other way to replicate - {data}", "set files as before")
         if not accepts(run, now.rules):
             raise _changed(before, now, data)
-    contract = run.state == "contract"
-    if before != now and (why := drop_place(data.parent, data.with_name("project"), contract=contract)):
+    if before != now and (why := drop_place(data.parent, data.with_name("project"), contract=now.contract)):
         log.warning("state moved aside", why=why)
 
 
@@ -155,6 +167,12 @@ def _changed(before: Served, now: Served, data: Path) -> IdentityRefused:
     if now.files:
         what = f"the replicas have the files of {before.files}, not of {now.files} - {data}"
         return IdentityRefused(what, f"undo the change; if they are to move there as they are, {accept}")
+    if before.contract and not now.contract:
+        what = f"the service kept its own state until now: if it still does, it gets every write again - {data}"
+        return IdentityRefused(what, f'set state = "contract", as before; if it starts empty without that, {accept}')
+    if before.version == now.version:
+        what = f"the service did not keep its own state until now - {data}"
+        return IdentityRefused(what, f"set state as before; if it keeps the contract, and starts empty, {accept}")
     what = f"{before.version.change_to(now.version)}: answered writes could vanish in a replay - {data}"
     return IdentityRefused(what, f"undo the change; if it answers and stores old requests alike, {accept}")
 
