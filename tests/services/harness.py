@@ -40,6 +40,8 @@ WRITES_PER_SECOND = 200
 CLIENTS = 20
 GAP_SECONDS_MIN = 1.0
 """Shorter pauses between answers are what a busy machine does."""
+LATE_ANSWERS_MAX = 3
+"""A write that was ordered just before a gap may be answered in the middle of it, by the first copy that is back."""
 REBUILD_SECONDS_MAX = 30.0
 
 
@@ -155,9 +157,14 @@ class Load:
         eventually(lambda: len(self.answered) >= wanted, REBUILD_SECONDS_MAX, f"{writes} more writes are answered")
 
     def gaps(self) -> list[Gap]:
-        """Return the gaps so far, longer than what a busy machine does."""
+        """Return the gaps so far, longer than what a busy machine does. A few late answers don't end one."""
         times = sorted(self.answered.copy().values())
-        return [Gap(*pair) for pair in pairwise(times) if pair[1] - pair[0] > GAP_SECONDS_MIN]
+        gaps: list[Gap] = []
+        for answers, (begin, end) in enumerate(pairwise(times)):
+            if end - begin > GAP_SECONDS_MIN:
+                goes_on = gaps and answers - times.index(gaps[-1].end) < LATE_ANSWERS_MAX
+                gaps.append(Gap(gaps.pop().begin if goes_on else begin, end))
+        return gaps
 
 
 def rebuild(cluster: Cluster) -> float:
