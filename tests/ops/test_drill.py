@@ -258,3 +258,15 @@ def test_no_stand_in_gets_a_state_that_leads_into_the_living_copy() -> None:
     assert living_path(host, 1, state) == "/var/lib/shop/app"
     assert not living_path(host, 1, [b'{"file": "a"}'])
     assert not living_path(host / "r1", 1, [b"/var/lib/shop/r1/app"]), "a log file of a run may name its own place"
+
+
+def test_a_path_is_also_known_by_where_its_links_lead(tmp_path: Path) -> None:
+    (tmp_path / "link").symlink_to(disk := tmp_path.resolve() / "disk")
+    assert living_path(tmp_path / "link", 1, [bytes(disk / "app" / "a")]) == str(disk / "app")
+
+
+def test_an_inherited_variable_leads_to_the_stand_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    living = drilled(tmp_path, ["app"])
+    monkeypatch.setenv("DB", f"{living.app.state_dir}/a.db")
+    told = drill.stand_in_config(living, tmp_path / "drill").app
+    assert told.env["DB"] == f"{told.state_dir}/a.db"

@@ -21,7 +21,7 @@ import msgspec
 
 from outlive import limits
 from outlive.addresses import split_address
-from outlive.config import SidecarConfig
+from outlive.config import SidecarConfig, child_environment
 from outlive.ops import ports
 from outlive.ops.mounts import HOME
 from outlive.ops.procs import die_with_parent, give_way
@@ -126,7 +126,9 @@ def stand_in_config(config: SidecarConfig, home: Path) -> SidecarConfig:
     (host, port), places = split_address(app.address), {app.place: place, app.state_dir: state_dir}
     moved = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}", port, places)
     hook = _moving(r"(?<![\d./-])", port, places)  # one that is missed would put an old state into the living copy
-    variables = moved([f"{name}={value}" for name, value in app.env.items()])
+    inherited = child_environment({}).items()
+    leading_here = {name: value for name, value in inherited if any(old and old in value for old in places)}
+    variables = moved([f"{name}={value}" for name, value in (leading_here | app.env).items()])
     return msgspec.structs.replace(
         config,
         data_dir=str(home),

@@ -91,9 +91,10 @@ def living_path(living: Path, replica: int, data: Iterable[bytes]) -> str:
     """
     if living.name == f"r{replica}":
         return ""
-    paths, before = [os.fsencode(living / name) for name in ("app", "place")], b""
+    spellings = (living, Path(os.path.abspath(living)), living.resolve())
+    paths, before = {os.fsencode(home / name) for home in spellings for name in ("app", "place")}, b""
     for piece in data:
-        before = before[-len(paths[-1]) :] + piece
+        before = before[-max(map(len, paths)) :] + piece
         if found := next((path for path in paths if path in before), None):
             return os.fsdecode(found)
     return ""

@@ -31,6 +31,7 @@ from outlive.ops.hosts.pods import Pods
 from outlive.ops.hosts.settings import REMOVED
 from outlive.ops.members import Members
 from outlive.ops.sidecar import Sidecar, log_as, run_process
+from outlive.storage.identity import is_in_use
 from outlive.storage.room import drop_ballast
 from outlive.strict_toml import dump
 from outlive.types import ReplicaId
@@ -63,6 +64,8 @@ class Host:
         self._waits_for = ""
         self._pages = Pages(self._status, self._checks, self._gather)
         with _on_disk(self._data):
+            if is_in_use(self._data):  # before anything is replaced there
+                raise IdentityRefused(f"in use by another sidecar - {self._data}", "end that one first")
             drop_ballast(self._data)
             self._seat = seats.load(self._data, run.host.cluster)
 
