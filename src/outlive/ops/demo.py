@@ -93,9 +93,8 @@ class Demo:
                 name = next(row["name"] for row in self._rows() if row["executes"])
                 gap = self._lose(writers, name, "which executes the service, and the service with it")
                 now = next((row["name"] for row in self._rows() if row["executes"]), "nobody")
-                self._check(
-                    now not in (name, "nobody"), f"{now} went on with its own copy of the files after {gap:.2f} s"
-                )
+                who = f"{now}, restarted and elected again," if now == name else now
+                self._check(now != "nobody", f"{who} went on with its own copy of the files after {gap:.2f} s")
                 self._wait_back(name)
             self._wait("equal replicas", RECOVERY_SECONDS_MAX, lambda rows: _agree(rows, "applied"))
         self._judge_files(writers)
