@@ -90,9 +90,10 @@ class Demo:
                 self._show(
                     f"{writers.acknowledged} writes so far. One replica executes the service, all have its files:"
                 )
-                name = next(row["name"] for row in self._rows() if row["executes"])
+                name, pid = next((row["name"], row["app_pid"]) for row in self._rows() if row["executes"])
                 gap = self._lose(writers, name, "which executes the service, and the service with it")
-                now = next((row["name"] for row in self._rows() if row["executes"]), "nobody")
+                successors = (row["name"] for row in self._rows() if row["executes"] and row["app_pid"] != pid)
+                now = next(successors, "nobody")
                 who = f"{now}, restarted and elected again," if now == name else now
                 self._check(now != "nobody", f"{who} went on with its own copy of the files after {gap:.2f} s")
                 self._wait_back(name)

@@ -302,11 +302,13 @@ class RunDirectory:
         takers = {snapshot.manifest.version or cluster.versions[0].digest for snapshot in newest}
         known = (one.misread(by, ignored).found for by in takers or [cluster.versions[0].digest] for one in replicas)
         if found := next(filter(None, known), None):
-            mend = "first mend only the export of that version, run it with --keep-log, and write once; it gets back"
-            go_back = "if this version answers the requests since alike, add --keep-log"
+            mend = (
+                "first mend only the export of that version, run it with --keep-log, and write once; it gets back what"
+                " the log still holds"
+            )
             raise IdentityRefused(
                 f"{change}, and the snapshots leave state out: {not_taken_back(found.read).why} - {self.path}",
-                f"{go_back}; {way_back}" if way_back else f"{mend} what the log still holds",
+                f"if this version answers the requests since alike, add --keep-log; {way_back}" if way_back else mend,
             )
 
     def _refuse_if_doubted(self, cluster: ClusterInfo, change: str, version: Version) -> None:

@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,13 @@ from tests.e2e.harness import Client, eventually
 from tests.e2e.writer import INCREMENT, Writer, read
 from tests.free_ports import free_port
 from tests.ops.conftest import Outlive
+
+from outlive.config import HostConfig, RunConfig
+from outlive.errors import IdentityRefused
+from outlive.ops.hosts.serve import Host
+from outlive.storage import Identity
+from outlive.storage.lmdb import LmdbStore
+from outlive.types import ReplicaId
 
 COUNTER = Path(__file__).parents[3] / "apps" / "counter"
 
@@ -194,3 +202,11 @@ def test_nobody_joins_a_lone_host_that_does_not_know_of_it(new_hosts: Hosts) -> 
     hosts.kill(1)
     hosts.start(1)
     assert read(hosts.url(2)).value == 0
+
+
+def test_a_second_host_on_the_same_data_is_refused_before_it_replaces_anything(tmp_path: Path) -> None:
+    """With another version, it would delete the directories of the service that is running."""
+    run = RunConfig(command=["true"], data_dir=str(tmp_path), host=HostConfig(cluster="bank", name="one"))
+    living = LmdbStore(tmp_path / "data", Identity("bank", ReplicaId(4), 1, "paxos"))
+    with closing(living), pytest.raises(IdentityRefused, match="in use by another sidecar"):
+        Host(run)

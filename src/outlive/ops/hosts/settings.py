@@ -35,7 +35,7 @@ log = structlog.get_logger(room="hosts")
 REMOVED = "removed"
 DIRECTORIES = ("data", "project", "place", "app", WORK, REMOVED)
 VERSION = "version.json"
-BY_FILES, CONTRACT = "files at ", " in state contract"
+BY_FILES = "files at "
 
 
 class Served(msgspec.Struct, frozen=True):
@@ -50,7 +50,9 @@ class Served(msgspec.Struct, frozen=True):
     @property
     def rules(self) -> str:
         """Equal at two hosts if they make the same of the log."""
-        return BY_FILES + self.files if self.files else self.version.digest + CONTRACT * self.contract
+        if self.files:
+            return BY_FILES + self.files
+        return f"{self.version.digest} in state contract" if self.contract else self.version.digest
 
 
 def name_of(rules: str) -> str:
