@@ -23,7 +23,7 @@ from tests.replica.parts import MemoryOrdering, batch_of, command, free_address,
 from tests.storage.made import made
 
 from outlive.config import AppConfig, SidecarConfig, SnapshotConfig, load_sidecar
-from outlive.ops import drill
+from outlive.ops import drill, ports
 from outlive.ops.stand_in import homes, living_path
 from outlive.replica.difference import Difference
 from outlive.replica.drill import WORK
@@ -66,6 +66,19 @@ def test_a_stand_in_has_a_port_and_places_of_its_own(tmp_path: Path) -> None:
     file = tmp_path / "stand-in.toml"
     file.write_text(dump(told))
     assert load_sidecar(file) == told
+
+
+@pytest.mark.parametrize("port", [8000, 9001, 7102])
+def test_a_stand_in_may_get_a_port_of_the_stopped_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, port: int
+) -> None:
+    """Those are free during a cross-check. If it ended at its settings, a deploy would go on unchecked."""
+    peers = {"1": "127.0.0.1:7101", "2": "127.0.0.1:7102"}
+    stopped = msgspec.structs.replace(drilled(tmp_path, ["app"]), shared="127.0.0.1:8000", peers=peers, founders=[1, 2])
+    monkeypatch.setattr(ports, "pick", lambda: ports.ReplicaPorts(11, 12, port, 13, 14))
+    file = tmp_path / "stand-in.toml"
+    file.write_text(dump(drill.stand_in_config(stopped, tmp_path / "drill")))
+    assert load_sidecar(file).app.address == f"127.0.0.1:{port}"
 
 
 @pytest.mark.parametrize(

@@ -133,6 +133,11 @@ def stand_in_config(config: SidecarConfig, home: Path) -> SidecarConfig:
         config,
         data_dir=str(home),
         client=f"{ports.HOST}:{free.client}",  # where nobody listens: what it asks for in passing must not be ordered
+        # The cluster's own ports are free while it is stopped, so they may have been picked, and would be given twice.
+        admin=f"{ports.HOST}:{free.admin}",
+        shared=None,
+        peers={str(config.replica): f"{ports.HOST}:{free.peer}"},
+        founders=None,
         app=msgspec.structs.replace(
             app,
             address=f"{ports.HOST}:{free.app}",
