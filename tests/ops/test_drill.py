@@ -24,6 +24,7 @@ from tests.storage.made import made
 
 from outlive.config import AppConfig, SidecarConfig, SnapshotConfig, load_sidecar
 from outlive.ops import drill, ports
+from outlive.ops.rundir import CLUSTER_NAME
 from outlive.ops.stand_in import homes, living_path
 from outlive.replica.difference import Difference
 from outlive.replica.drill import WORK
@@ -268,14 +269,21 @@ def test_a_stand_in_may_name_its_own_directory_and_port_in_an_answer(replica: st
 
 def test_no_stand_in_gets_a_state_that_leads_into_the_living_copy() -> None:
     host, state = Path("/var/lib/shop"), [b'{"file": "/var/lib/s', b'hop/app/a"}']
-    assert living_path(host, 1, state) == "/var/lib/shop/app"
-    assert not living_path(host, 1, [b'{"file": "a"}'])
-    assert not living_path(host / "r1", 1, [b"/var/lib/shop/r1/app"]), "a log file of a run may name its own place"
+    assert living_path(host, state) == "/var/lib/shop/app"
+    assert not living_path(host, [b'{"file": "a"}'])
+
+
+def test_only_a_replica_of_a_run_may_name_its_own_place(tmp_path: Path) -> None:
+    """Its log file may. A host's data directory can have the same name."""
+    state = [bytes(tmp_path / "r1" / "app")]
+    assert living_path(tmp_path / "r1", state)
+    (tmp_path / CLUSTER_NAME).touch()
+    assert not living_path(tmp_path / "r1", state)
 
 
 def test_a_path_is_also_known_by_where_its_links_lead(tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(disk := tmp_path.resolve() / "disk")
-    assert living_path(tmp_path / "link", 1, [bytes(disk / "app" / "a")]) == str(disk / "app")
+    assert living_path(tmp_path / "link", [bytes(disk / "app" / "a")]) == str(disk / "app")
 
 
 def test_an_inherited_variable_leads_to_the_stand_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -26,6 +26,7 @@ from outlive.errors import OutliveError
 from outlive.ops import compose
 from outlive.ops.drill import REPORT, SETTINGS, Job
 from outlive.ops.mounts import show_home
+from outlive.ops.rundir import CLUSTER_NAME
 from outlive.ops.version import Stopped
 from outlive.replica.cross_check import cross_check
 from outlive.replica.drill import WORK, copied_errors, copied_log
@@ -79,17 +80,17 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path) -> DrillRepo
     end, start = given  # newest first
     entries = copied_log(work)
     data = itertools.chain(start.service(), (entry.batch.payload for entry in entries))
-    if config.app.home is None and (path := living_path(work.parents[2], config.replica, data)):
+    if config.app.home is None and (path := living_path(work.parents[2], data)):
         return DrillReport("failed", LEADS_TO_LIVING % path)
     return await carry_out(stand_in, start, end, entries, copied_errors(work))
 
 
-def living_path(living: Path, replica: int, data: Iterable[bytes]) -> str:
+def living_path(living: Path, data: Iterable[bytes]) -> str:
     """Return a directory of the living copy that `data` names, if one is. A stand-in would write there.
 
     That matters on hosts, where all copies have the same path. In a run each has its own, so none may store one.
     """
-    if living.name == f"r{replica}":
+    if (living.parent / CLUSTER_NAME).exists():
         return ""
     spellings = (living, Path(os.path.abspath(living)), living.resolve())
     paths, before = {os.fsencode(home / name) for home in spellings for name in ("app", "place")}, b""

@@ -6,14 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from outlive.config import HostConfig, RunConfig
+from outlive.config import HostConfig, HttpConfig, RunConfig
 from outlive.errors import IdentityRefused, Misuse
 from outlive.ops.hosts import seat
 from outlive.ops.hosts.settings import lay_out, name_of, record, refuse_wrong
 from outlive.storage.identity import MARKER_NAME
 
 
-def start(home: Path, command: str, files: str = "", *, keep_log: str = "", contract: bool = True) -> str:
+def start(
+    home: Path, command: str, files: str = "", *, keep_log: str = "", contract: bool = True, key_scope: str = "Cookie"
+) -> str:
     """Return the name by which `keep_log` accepts what is served."""
     (home / "host" / "data").mkdir(parents=True, exist_ok=True)
     host, data_dir = HostConfig(keep_log=keep_log), str(home / "host")
@@ -22,6 +24,7 @@ def start(home: Path, command: str, files: str = "", *, keep_log: str = "", cont
         files=files,
         data_dir=data_dir,
         host=host,
+        http=HttpConfig(key_scope=[key_scope]),
         state="contract" if contract and not files else "volatile",
     )
     _, served = lay_out(run, seat.Seat("bank", "token", "bank-1", replica=4))
@@ -84,6 +87,18 @@ def test_a_service_does_not_leave_or_enter_the_contract_by_accident(home: Path, 
     with pytest.raises(IdentityRefused, match=why) as refusal:
         start(home, "one", contract=not contract)
     start(home, "one", contract=not contract, keep_log=refusal.value.hint.partition("OUTLIVE_HOST_KEEP_LOG=")[2])
+
+
+@pytest.mark.parametrize("files", ["", "data"])
+def test_retries_do_not_become_new_requests_by_accident(home: Path, files: str) -> None:
+    Path("data").mkdir(exist_ok=True)
+    start(home, "one", files)
+    (place := home / "host" / "place").mkdir()
+    start(home, "one", files, key_scope="cookie")
+    with pytest.raises(IdentityRefused, match="a retry of an earlier request is executed again") as refusal:
+        start(home, "one", files, key_scope="X-User")
+    start(home, "one", files, key_scope="X-User", keep_log=refusal.value.hint.partition("OUTLIVE_HOST_KEEP_LOG=")[2])
+    assert place.exists(), "it is the same service"
 
 
 def test_by_requests_a_service_does_not_run_in_a_writable_root(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -83,7 +83,7 @@ def _refuse_misfit(own: Row, seated: Sequence[Row]) -> None:
     theirs = {row["rules"] for row in seated}
     by_files = any(rules.startswith(BY_FILES) for rules in (own["rules"], *theirs))
     if own["rules"] not in theirs and (by_files or not own["accepted"]):
-        what = "the cluster runs another version of the service, or replicates other files"
+        what = "the cluster runs another version of the service, replicates other files, or has another http.key_scope"
         other_way = "" if by_files else f"; if it answers and stores old requests alike, {how_to_accept(own['rules'])}"
         raise Misuse(what, f"give this host the same{other_way}")
     for row in seated:

@@ -93,7 +93,8 @@ class Others:
         if not rules or row["rules"] == rules:
             return []
         level: Level = "warning" if row.get("accepted") or accepts(self._run, rules) else "failure"
-        return [Finding(f"{name} service", level, "another version than here", "give all hosts the same")]
+        what = "another version than here, or another http.key_scope"
+        return [Finding(f"{name} service", level, what, "give all hosts the same")]
 
 
 def _hint(why: str) -> str:

@@ -46,13 +46,20 @@ class Served(msgspec.Struct, frozen=True):
     version: Version
     contract: bool = False
     """The service keeps its own state."""
+    key_scope: tuple[str, ...] = ("authorization",)
+    """The fields that tell whose an Idempotency-Key is."""
 
     @property
-    def rules(self) -> str:
+    def service(self) -> str:
         """Equal at two hosts if they make the same of the log."""
         if self.files:
             return BY_FILES + self.files
         return f"{self.version.digest} in state contract" if self.contract else self.version.digest
+
+    @property
+    def rules(self) -> str:
+        """Equal at two hosts if they also take the same requests for retries."""
+        return f"{self.service}, keys by {' '.join(self.key_scope)}"
 
 
 def name_of(rules: str) -> str:
@@ -124,7 +131,8 @@ def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
     digests = project.copy(home / "project.new") if project else {}
     known_as = mounted or (project and ("." if project.whole else project.link_to_files)) or "{files}"
     version = Version(run.command, digests | {"host.version": run.host.version})
-    served = Served(known_as if files else "", version, run.state == "contract")
+    key_scope = tuple(name.lower() for name in run.http.key_scope)
+    served = Served(known_as if files else "", version, run.state == "contract", key_scope)
     _admit(run, seat, served, home / "data")
     if project is not None:
         replace_project(home / "project", home / "project.new", [home])
@@ -139,7 +147,8 @@ def _admit(run: RunConfig, seat: Seat, now: Served, data: Path) -> None:
             raise IdentityRefused(f"the log here is of the other way to replicate - {data}", "set files as before")
         if not accepts(run, now.rules):
             raise _changed(before, now, data)
-    if before != now and (why := drop_place(data.parent, data.with_name("project"), contract=now.contract)):
+    is_replaced = before.service != now.service or before.version != now.version
+    if is_replaced and (why := drop_place(data.parent, data.with_name("project"), contract=now.contract)):
         log.warning("state moved aside", why=why)
 
 
@@ -166,6 +175,9 @@ def _is_unused(run: RunConfig, seat: Seat, data: Path) -> bool:
 
 def _changed(before: Served, now: Served, data: Path) -> IdentityRefused:
     accept = how_to_accept(now.rules)
+    if before.service == now.service:
+        what = f"http.key_scope was {[*before.key_scope]}: a retry of an earlier request is executed again - {data}"
+        return IdentityRefused(what, f"set it as before; once no client retries such a request, {accept}")
     if now.files:
         what = f"the replicas have the files of {before.files}, not of {now.files} - {data}"
         return IdentityRefused(what, f"undo the change; if they are to move there as they are, {accept}")
