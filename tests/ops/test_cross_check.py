@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from tests.storage.spoiling import BALLOT
 
 from outlive.config import RouteConfig, RunConfig, SnapshotConfig, route_policy
 from outlive.consensus.core import Persist
+from outlive.errors import IdentityRefused
 from outlive.intercept.policy import Mode
 from outlive.ops import compose, cross_check
 from outlive.ops.version import Stopped
@@ -110,3 +112,17 @@ def test_a_check_that_takes_too_long_is_given_up_with_a_warning(
     (note,) = notes_on(replica := left(tmp_path))
     assert "could not be checked against the log: that takes more than" in note
     assert not replica.misread("one", ()).found
+
+
+@pytest.mark.parametrize("crash", ["exit 1", "kill -9 $$"])
+def test_a_check_that_crashes_stops_a_deploy_and_no_other_run(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, crash: str
+) -> None:
+    replica = left(tmp_path)
+    (python := tmp_path / "python").write_text(f"#!/bin/sh\n{crash}\n")
+    python.chmod(0o755)
+    monkeypatch.setattr(sys, "executable", str(python))
+    (note,) = notes_on(replica)
+    assert "could not be checked against the log" in note
+    with pytest.raises(IdentityRefused, match="a deploy keeps nothing else"):
+        cross_check.check_snapshots([replica], "one", RunConfig(), print, drops_log=True)

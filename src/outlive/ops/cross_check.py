@@ -15,7 +15,7 @@ import msgspec
 
 from outlive.config import RunConfig, SidecarConfig, load_sidecar
 from outlive.durable import remove_tree
-from outlive.errors import Misuse, OutliveError
+from outlive.errors import IdentityRefused, Misuse, OutliveError
 from outlive.ops import drill
 from outlive.ops.version import Stopped
 from outlive.replica.drill import WORK
@@ -25,14 +25,16 @@ from outlive.replica.stand_in import DrillReport
 JOB: drill.Job = "cross-check"
 SECONDS_MAX = 30.0
 """The start of a run waits so long for the check, and then goes on with a warning."""
+CRASHED_HINT = "try again; to deploy without the check, set snapshot.drill = false for one run"
 
 
 def check_snapshots(
-    replicas: Sequence[Stopped], version: str, run: RunConfig, note: Callable[[str], None]
+    replicas: Sequence[Stopped], version: str, run: RunConfig, note: Callable[[str], None], *, drops_log: bool = False
 ) -> DrillReport | None:
     """Cross-check the `version` that ran last, before the `run` that comes next, and tell the user what is wrong.
 
     Return None if there is nothing to check: it has taken no snapshot, or is known to leave state out.
+    Raises IdentityRefused if the check crashes before a run that `drops_log`: no later check could make up for it.
     """
     ignored = run.snapshot.ignore
     takers = [one for one in replicas if one.held() and one.held()[0].manifest.version == version]
@@ -46,6 +48,8 @@ def check_snapshots(
         report = asyncio.run(_perform(replica, _with_exceptions_of(run, config)))
     except TimeoutError:
         report = DrillReport("unclear", f"that takes more than {SECONDS_MAX:.0f} s")
+    except ChildProcessError as error:
+        report = DrillReport("failed", str(error))
     except (OutliveError, OSError) as error:
         report = DrillReport("unclear", str(error))
     if report.difference is not None:
@@ -54,6 +58,9 @@ def check_snapshots(
             one.misread(version, ignored).learn(Misread(version, report.difference))
     elif report.result == "not_restored":
         note(f"warning: the version that ran last can't take its snapshots back: {report.why}")
+    elif report.result == "failed" and drops_log:
+        what = f"the last snapshot could not be checked, and a deploy keeps nothing else: {report.why}"
+        raise IdentityRefused(f"{what} - {replica.directory / JOB}.log", CRASHED_HINT)
     elif report.result != "passed":
         note(f"warning: the version that ran last could not be checked against the log: {report.why}")
     return report

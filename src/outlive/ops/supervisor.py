@@ -142,7 +142,7 @@ class Supervisor:
         If nothing has changed, the sidecars fail at them too. They go on from the log then, and status says why.
         """
         replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
-        report = check_snapshots(replicas, last, self._run, self._display.note)
+        report = check_snapshots(replicas, last, self._run, self._display.note, drops_log=drops_log)
         if report is None or report.result != "not_restored":
             return cluster
         may_be_mended = cluster.versions != [version] or cluster.restore_settings != _restore_settings(self._run)
