@@ -161,7 +161,7 @@ class Copy:
     def _compose(self) -> None:
         ledger = KeptLedger(self._file, self.kind, first_life=False)
         self.agreement = Agreement(self.me, self, self, self._now_ms, ledger)
-        self.agreement.on_minority = self.troubles.append
+        self.agreement.on_wrong_answer = self.troubles.append
         self.agreement.on_split = self.splits.append
         self.agreement.on_agreed = self.release
 

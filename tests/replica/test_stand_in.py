@@ -31,6 +31,7 @@ from outlive.types import Outcome
 
 START, END = 3, 70
 """Slots of one command each; more than are handed out at a time."""
+NOISE = ("X-Request-Id",)
 
 
 @pytest.fixture(autouse=True)
@@ -92,7 +93,9 @@ class Drilled:
     def stand_in(self, work: Path, ignored: tuple[str, ...] = ()) -> StandIn:
         address = self.service.address
         samples = Samples(address, ignored)
-        return StandIn(work, self.process, self.driver, address, HttpLimits(), self.mode, samples, 1, ignored)
+        return StandIn(
+            work, self.process, self.driver, address, HttpLimits(), self.mode, samples, 1, ignored, None, NOISE
+        )
 
     async def report(self, end: list[Any], *ignored: str) -> DrillReport:
         work = self.work / str(len(self.process.lives))
@@ -126,6 +129,27 @@ async def test_a_command_that_is_set_aside_behind_the_end_is_passed_over(drilled
     drilled.ordering.log += [batch_of(command(END + 1)), batch_of(word), batch_of(command(END + 2))]
     assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
     assert drilled.process.lives[-1][-1] == b"%d" % END, "it stands still where the later snapshot was taken"
+
+
+async def test_a_field_that_the_operator_ignores_does_not_count_after_a_rebuild(
+    drilled: Drilled, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def hang_up_at_10(request: Request, writer: asyncio.StreamWriter) -> None:
+        if not request.line.startswith("POST"):
+            await drilled.service.serve(request, writer)
+            return
+        drilled.service.notes.append(int(request.body))
+        if request.body == b"10":
+            writer.close()
+        else:
+            writer.write(b"HTTP/1.1 200 OK\r\nX-Request-Id: %d\r\nContent-Length: 0\r\n\r\n" % time.time_ns())
+
+    monkeypatch.setattr(limits, "DRILL_SILENCE_SECONDS_MAX", 10)
+    drilled.service.answer = hang_up_at_10
+    sessions = SessionTable()
+    sessions.store(10, command(10), Outcome(502, b"", b""))
+    drilled.sessions = list(sessions.dump())
+    assert await drilled.report(ALL) == DrillReport("passed")
 
 
 @pytest.mark.parametrize("stored", [Outcome(500, b"", b"busy"), Outcome(504, b"", b"busy"), FAILED_BEFORE])

@@ -70,7 +70,8 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path) -> DrillRepo
     service = compose.service(msgspec.structs.replace(config, state="volatile"))
     address, depth, ignored = config.app.address, config.app.pipeline, config.snapshot.ignore
     http, samples = compose.http_limits(config), compose.samples(config)
-    stand_in = StandIn(work, service, driver, address, http, config.state, samples, depth, ignored, homes(work))
+    places, noise = homes(work), tuple(config.ignored_fields)
+    stand_in = StandIn(work, service, driver, address, http, config.state, samples, depth, ignored, places, noise)
     given = SnapshotStore(work, config.cluster).held
     if job == "read-back":
         lost = stand_in.between(given[0], SnapshotStore(work / GIVEN_BACK, config.cluster).held[0])

@@ -4,7 +4,8 @@ Every copy tells the others the digest of each answer, in index order. An index 
 present voters told the same digest, and everything before it is agreed too. What rests on a command leaves this replica
 only when the command is agreed and this copy gave the agreed answer: answers, reads that may have seen it, snapshots.
 
-    this copy gave another answer than the majority     `on_minority`: it has to leave service and be rebuilt
+    this copy gave another answer than the majority,    `on_wrong_answer`: it has to leave service and be rebuilt
+    or than before, or executed what is set aside
     no answer can reach a majority any more             `on_split`: the service is not deterministic
 
 A command that failed with a 5xx at most copies may succeed in a replay. Such a copy is wrong, but it first executes on
@@ -113,7 +114,7 @@ class Agreement:
         wait: bool = True,
     ) -> None:
         self.on_agreed: Callable[[], None] = lambda: None
-        self.on_minority: Callable[[WrongAnswer], None] = lambda difference: None
+        self.on_wrong_answer: Callable[[WrongAnswer], None] = lambda difference: None
         self.on_split: Callable[[Index], None] = lambda index: None
         self.never_answers: Callable[[ReplicaId, Index], bool] = lambda replica, index: False
         """Whether a replica has committed itself not to answer a command that it has not answered yet."""
@@ -555,7 +556,7 @@ class Agreement:
             self._scanning = difference, self.agreed
             self.on_wrong_past(difference.at)  # the sidecar may die before the rebuild
         else:
-            self.on_minority(difference)
+            self.on_wrong_answer(difference)
 
     def _scan_for_more(self, index: Index, digest: bytes) -> None:
         """See what else this copy does that had failed at most copies, so that one rebuild is enough for all of it."""
@@ -564,7 +565,7 @@ class Agreement:
             self.exemptions.decide_to_leave_out(index, digest, self._ledger.get(index))
             if index >= last:
                 self._scanning = None
-                self.on_minority(difference)
+                self.on_wrong_answer(difference)
 
     def _skip(self, index: Index) -> None:
         """Take everything up to `index` as agreed, though it is not known what the answers were.

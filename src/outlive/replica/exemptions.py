@@ -69,7 +69,7 @@ class Exemptions:
     def left_out(self, index: Index, agreed: bytes) -> bytes:
         """Return the failure that stands for a command which is not to be executed; nothing if it is."""
         if index in self.skipped:
-            return SAID_503  # any failure will do: a drill compares states, not answers
+            return SAID_503  # any failure will do: a drill compares no status of a failure
         return agreed if self._left_out.get(index) == status_of(agreed) else b""
 
     def decide_to_leave_out(self, index: Index, ours: bytes, agreed: bytes) -> bool:

@@ -155,7 +155,7 @@ class Majority:
         """The same, until this copy is ready: it got the longest pause. The next start may load again."""
         if ledger.dropped_failure:
             self.wrong.set(ledger.dropped_failure)
-        self.agreement.on_minority = self._on_minority
+        self.agreement.on_wrong_answer = self._on_wrong_answer
         self.agreement.on_split = self._on_split
         self.agreement.on_wrong_past = self.wrong.set
         self.agreement.on_failed_elsewhere = self._on_failed_elsewhere
@@ -275,7 +275,7 @@ class Majority:
             return range(0)
         return range(self.agreement.exemptions.excused_until + 1, self.agreement.confirmed + 1)
 
-    def _on_minority(self, difference: WrongAnswer) -> None:
+    def _on_wrong_answer(self, difference: WrongAnswer) -> None:
         index, ours, agreed = difference
         if agreed in (UNKNOWN, NOT_EXECUTED):
             self.on_rebuild(Trouble(index, FORGOTTEN if agreed == UNKNOWN else SET_ASIDE))

@@ -21,7 +21,7 @@ from outlive.errors import OutliveError, StorageBroken
 from outlive.ordering import Ordering
 from outlive.replica.drivers import StateDriver
 from outlive.replica.sessions import SessionTable
-from outlive.storage.snapshots import Snapshot, SnapshotStore
+from outlive.storage.snapshots import ALL_TRUSTED, Snapshot, SnapshotStore
 from outlive.types import Slot
 
 log = structlog.get_logger(room="replica")
@@ -90,7 +90,7 @@ class Restorer:
     @property
     def failure(self) -> str:
         """Why a restore failed; empty once a snapshot as new was restored, or a newer one has passed a drill."""
-        return "" if self._failed_at < self._store.proven < limits.COUNTER_MAX else self._failure
+        return "" if self._failed_at < self._store.proven < ALL_TRUSTED else self._failure
 
     async def newest(self) -> Snapshot | None:
         """Return the snapshot to begin with, verified; None if the log tells everything from the beginning."""
@@ -124,8 +124,8 @@ class Restorer:
         if self.tried[snapshot.hash] > limits.RESTORES_MAX:
             del self.tried[snapshot.hash]
             self._store.doubt(snapshot)
-            what = f"the service ended {limits.RESTORES_MAX} times in a row after it got snapshot {snapshot.index}"
-            raise RestoreFailed(f"{what}: a later request may be to blame, but an earlier start is tried, too")
+            what = f"snapshot {snapshot.index} was restored {limits.RESTORES_MAX} times, and the copy never got ready"
+            raise RestoreFailed(f"{what}: the cause may lie elsewhere (see above), but an earlier start is tried, too")
         loop = asyncio.get_running_loop()
         started_at = loop.time()
         try:

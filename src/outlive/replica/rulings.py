@@ -388,9 +388,9 @@ class Rulings:
         self.halts.begin(at + 1, Ruling(note.index, "differs", note.differing, note.since))
         if note.equal_until != FOR_EVER:
             self.on_snapshots_invalid(note.equal_until + 1, at)
-        unable = [one.index for one in self.unable.values() if one.replica in voters.voters and not one.undone]
-        if len(voters.voters) - len(unable) < voters.majority:
-            self.on_excused(min(unable), at, False)
+        excusable = [one.index for one in self.unable.values() if one.replica in voters.voters and not one.undone]
+        if len(voters.voters) - len(excusable) < voters.majority:
+            self.on_excused(min(excusable), at, False)
 
     def _resume(self, at: Index, index: Index, *, for_good: bool) -> None:
         """Take writes again that were refused because of the command at `index`.

@@ -34,7 +34,7 @@ from outlive.consensus.core import Change
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered, OrderingStatus
 from outlive.protocols.fields import HttpLimits
-from outlive.replica.answers import AnswerDigest, without_fields
+from outlive.replica.answers import NOISE, AnswerDigest, without_fields
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applied, Applier
 from outlive.replica.difference import Difference, first_difference
 from outlive.replica.drivers import StateDriver
@@ -146,7 +146,7 @@ class Past:
 
 
 class Nobody:
-    """The channel to the other replicas, where there are none to compare answers with."""
+    """The channel to the other replicas, where there are none. Once rebuilt, a stand-in is held to its own answers."""
 
     def peers(self) -> tuple[ReplicaId, ...]:
         """Return nobody."""
@@ -160,7 +160,8 @@ class StandIn:
     """Throwaway copies of a service, one after another, each in a new directory below `home`.
 
     Args: `service` is not started yet; it and `driver` have an address and places of their own. `depth` calls are sent
-    ahead of their answers. The places in `ignored` are not compared, nor in answers what matches `homes`.
+    ahead of their answers. The places in `ignored` are not compared, nor in answers what matches `homes`, or the
+    fields in `noise`.
     """
 
     def __init__(
@@ -175,6 +176,7 @@ class StandIn:
         depth: int = 1,
         ignored: Sequence[str] = (),
         homes: re.Pattern[bytes] | None = None,
+        noise: tuple[str, ...] = NOISE,
     ) -> None:
         self._home = home
         self._service = service
@@ -186,6 +188,7 @@ class StandIn:
         self._ignored = ignored
         self._samples = samples
         self._digest_of = AnswerDigest(places=homes)
+        self._noise = noise
         self._numbers = itertools.count(1)
 
     def room(self) -> Path:
@@ -255,7 +258,7 @@ class StandIn:
         lane = Upstream(self._address, self._http, 1, depth=self._depth)
         pool = Upstream(self._address, self._http, 1)
         lane.watch(self._service)
-        options = MajorityOptions(wait=False, first_life=True)
+        options = MajorityOptions(wait=False, noise=self._noise, first_life=True)
         majority = Majority(ALONE, past, Nobody(), room / "answers", lambda: facts.time_ms, lambda: b"", options)
         majority.agreement.exemptions.skipped = left_out
         applier = Applier(past, lane, majority, self._depth, facts.membership)

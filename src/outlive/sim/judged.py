@@ -143,11 +143,11 @@ class JudgedSnapshots(SnapshotStore):
 
 def judge_differences(agreement: Agreement, me: ReplicaId, faults: Faults) -> None:
     """Hold it against the copy of `me` if it differs from the majority, and nothing has struck that explains it."""
-    heed = agreement.on_minority
+    heed = agreement.on_wrong_answer
 
-    def on_minority(difference: WrongAnswer) -> None:
+    def on_wrong_answer(difference: WrongAnswer) -> None:
         explained = UNKNOWN in difference or faults.odd()
         require(explained, "copies differ only where a service fails", "replica", me, difference)
         heed(difference)
 
-    agreement.on_minority = on_minority
+    agreement.on_wrong_answer = on_wrong_answer

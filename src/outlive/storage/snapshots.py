@@ -46,6 +46,8 @@ from outlive.types import Base, Index, Membership, Slot
 
 log = structlog.get_logger(room="storage")
 
+ALL_TRUSTED: Slot = limits.COUNTER_MAX
+"""What counts as proven where there are no drills."""
 DIRECTORY_NAME = "snapshots"
 HASH_BYTES = 32
 FORMAT = 1
@@ -341,8 +343,8 @@ class SnapshotStore:
         self._lock = threading.Lock()
         self._held: tuple[Snapshot, ...] = ()
         """Newest first; replaced as a whole, so that it may be read without the lock."""
-        self.proven: Slot = limits.COUNTER_MAX
-        """A drill has started a service from the snapshot of this slot. Where there are none, all are trusted."""
+        self.proven = ALL_TRUSTED
+        """A drill here or at a peer has started a service from the snapshot of this slot. `Drill` starts it at 0."""
         self.log_start: Callable[[], Slot] = lambda: 0
         """Returns the slot up to which the log is cut. Unlike `proven`, that is still known after a restart."""
         self.doubted: frozenset[bytes] = frozenset()
