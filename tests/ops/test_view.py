@@ -159,6 +159,15 @@ def test_no_color_is_honoured_and_overruled_by_always(
     assert "\x1b[36m" in capsys.readouterr().out
 
 
+@pytest.mark.parametrize("live", [False, True])
+def test_a_run_tells_once_what_a_new_version_may_have_lost(*, live: bool) -> None:
+    out = io.StringIO()
+    with view.Display(Console(file=out, width=160), live=live) as display:
+        for _ in range(2):
+            display.update([READY | {"may_lack": "it loses /orders/0"}])
+    assert out.getvalue().count("-- | warning: the service may lack some of its snapshot") == 1
+
+
 def test_off_a_terminal_changes_are_lines_and_repetitions_are_not() -> None:
     out = io.StringIO()
     with view.Display(Console(file=out, width=160), live=False) as display:

@@ -151,8 +151,10 @@ class DeadLetters:
         if not kept.method:
             return _EXECUTED
         reply = await self._submit(kept, kept.index)
-        while self._was_refused_before(reply):  # that key would get the same refusal for ever
+        while reply.replayed and self._is_halted(reply):  # that key would get the same refusal for ever
             reply = await self._submit(kept, reply.index)
+        if self._is_halted(reply):
+            return _HALTED  # the hint for clients is no help to an operator
         if not reply.index:
             return reply.outcome
         set_aside = self._rulings.of(reply.index) is not None
@@ -164,9 +166,9 @@ class DeadLetters:
         status, head, body = reply.outcome.status, reply.outcome.head.decode("latin-1"), reply.outcome.body
         return _json({"index": reply.index, "status": status, "head": head, "body": body, "dropped": dropped})
 
-    def _was_refused_before(self, reply: Reply) -> bool:
-        """Say whether this repeats the answer to an earlier retry, which came while all writes were refused."""
-        return reply.replayed and is_halt(reply.outcome) and reply.index not in self._applier.sessions.letters
+    def _is_halted(self, reply: Reply) -> bool:
+        """Say whether a retry came while all writes were refused."""
+        return is_halt(reply.outcome) and reply.index not in self._applier.sessions.letters
 
     async def _submit(self, kept: Letter, refused_at: Index) -> Reply:
         """Have the request executed, once only. Its key lets us ask again while copies are rebuilt because of it."""
@@ -249,6 +251,12 @@ _UNDECIDED = problem(
 )
 _EXECUTED = problem(
     409, "executed", "The request was executed, and the copies differ since", "drop it once the service is mended"
+)
+_HALTED = problem(
+    503,
+    "not_deterministic",
+    "All writes are refused, since the copies differ",
+    "`outlive deadletter list` has the request at fault: mend the service, and drop that one",
 )
 _ANSWERED = problem(
     409,

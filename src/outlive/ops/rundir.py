@@ -314,11 +314,12 @@ class RunDirectory:
     def _refuse_if_doubted(self, cluster: ClusterInfo, change: str, version: Version) -> None:
         """Raise IdentityRefused if a restore or a drill has failed, except in a deploy which this version undoes."""
         if cluster.snapshots_doubted and not self._undoes_deploy(cluster, version):
+            undo = "to undo a deploy and all writes since, give the newest before-N in there as --data-dir; "
             raise IdentityRefused(
                 f"{change}, and the snapshots have failed a restore or a drill - {self.path}",
                 "if this change mends that, and answers requests as the last version did, add --keep-log; if a flag"
-                " does, run the last version once with that; to undo a deploy and all writes since, give the newest"
-                " before-N in there as --data-dir; `outlive logs` says what failed",
+                f" does, run the last version once with that; {undo if any(self.path.glob('before-*')) else ''}"
+                "`outlive logs` says what failed",
             )
 
     def _undoes_deploy(self, cluster: ClusterInfo, version: Version) -> bool:
