@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from outlive.durable import replace_file
+from outlive.durable import remove_tree, replace_file
 
 
 def test_a_file_is_replaced_whole(tmp_path: Path) -> None:
@@ -39,3 +39,15 @@ def test_permissions_are_those_that_were_asked_for(tmp_path: Path) -> None:
     path.with_name("secret.new").touch(mode=0o644)
     replace_file(path, b"key", 0o600)
     assert path.stat().st_mode & 0o777 == 0o600
+
+
+def test_a_tree_of_any_depth_is_removed_and_no_link_is_followed(tmp_path: Path) -> None:
+    (kept := tmp_path / "kept" / "inner").mkdir(parents=True)
+    (tree := tmp_path / "tree").mkdir()
+    (tree / "link").symlink_to(kept.parent)
+    for _ in range(2100):  # deeper than Python recurses, and longer than a path may be
+        (top := tmp_path / "top").mkdir()
+        tree.rename(top / "a")
+        top.rename(tree)
+    remove_tree(tree)
+    assert (tree.exists(), kept.exists()) == (False, True)

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import ctypes
+import errno
 import os
 import shutil
 import subprocess
 import sys
+import uuid
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
+_CURED_BY_FLATTENING = (errno.EACCES, errno.EPERM, errno.EMFILE)
+"""`rmtree` keeps a descriptor open for each level."""
 
 
 def replace_file(path: Path, data: bytes, mode: int | None = None) -> None:
@@ -30,17 +35,49 @@ def replace_file(path: Path, data: bytes, mode: int | None = None) -> None:
 
 
 def remove_tree(path: Path) -> None:
-    """Remove a directory, if there is one, with all in it, also where its owner may not write. Raises OSError."""
+    """Remove a directory, if there is one, also if it is deep, or its owner may not write there. Raises OSError."""
     if not path.exists():
         return
     try:
         shutil.rmtree(path)
-    except PermissionError:
-        for parent, names, _ in os.walk(path):
-            for directory in (parent, *(os.path.join(parent, name) for name in names)):
-                if not os.path.islink(directory):
-                    os.chmod(directory, 0o700)
+    except (OSError, RecursionError) as error:
+        if path.is_symlink() or (isinstance(error, OSError) and error.errno not in _CURED_BY_FLATTENING):
+            raise
+        _flatten(path)
         shutil.rmtree(path)
+
+
+def _flatten(root: Path) -> None:
+    """Make all directories below `root` writable, and move them up into it."""
+    root.chmod(0o700)
+    waiting = [root]
+    while waiting:
+        for directory in filter(_is_directory, [*waiting.pop().iterdir()]):
+            directory.chmod(0o700)
+            waiting.append(directory.rename(root / uuid.uuid4().hex))
+
+
+def walk(directory: Path, skips: Callable[[Path], bool] = lambda directory: False) -> Iterator[Path]:
+    """Yield what is in a directory, parents first, in the order of the names; but no directory that it `skips`.
+
+    It does not recurse, as `os.walk` and `rglob` do: a client may have a service nest a thousand directories.
+    """
+    waiting = _last_first(directory)
+    while waiting:
+        path = waiting.pop()
+        if not _is_directory(path):
+            yield path
+        elif not skips(path):
+            yield path
+            waiting += _last_first(path)
+
+
+def _last_first(directory: Path) -> list[Path]:
+    return sorted(directory.iterdir(), key=lambda path: os.fsencode(path.name), reverse=True)
+
+
+def _is_directory(path: Path) -> bool:
+    return path.is_dir() and not path.is_symlink()
 
 
 def empty_directory(path: Path) -> None:
@@ -50,7 +87,7 @@ def empty_directory(path: Path) -> None:
     path.mkdir(exist_ok=True)
     path.chmod(0o700)
     for entry in path.iterdir():
-        if entry.is_dir() and not entry.is_symlink():
+        if _is_directory(entry):
             remove_tree(entry)
         else:
             entry.unlink()

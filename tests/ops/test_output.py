@@ -95,6 +95,7 @@ def test_follow_yields_what_is_appended_also_after_the_file_was_replaced(tmp_pat
         (b"{not json", "{not json"),
         (b'{"a": 1}', '{"a": 1}'),
         (b"[1]", "[1]"),
+        pytest.param(b'{"a":' * 2000, '{"a":' * 2000, id="nested"),
         (
             b'{"event": "state", "level": "warning", "timestamp": "2026-01-02T03:04:05Z", "room": "a"}',
             "03:04:05 warning state room=a",

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
 import sqlite3
+import subprocess
 import time
 import uuid
 from collections.abc import Iterator
@@ -15,8 +17,10 @@ import pytest
 from tests.storage.made import CLUSTER, made
 
 from outlive import limits
+from outlive.durable import remove_tree
 from outlive.replica.difference import CHANCE, CLOCK, IDS, ORDER, WHOLE, Difference, differences, likely_cause
 from outlive.replica.drivers import DirectoryDriver
+from outlive.replica.place import Place
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 
 
@@ -148,6 +152,19 @@ def test_files_are_named_and_looked_into(pair: Pair) -> None:
         "only, which only one has",
         "turned, which is another kind of file",
     ]
+
+
+def test_a_client_may_name_a_path_that_is_deeper_than_python_recurses(pair: Pair, tmp_path: Path) -> None:
+    deep = "a/" * 1100
+    for place in pair.places:
+        subprocess.run(["mkdir", "-p", place / deep], check=True)
+        (place / deep / "file").write_text(place.name)
+    try:
+        os.utime(pair.places[0] / deep / "file", (1, 1))
+        assert Place(*pair.places).strays() == [f"{deep}file"]
+        assert [found.where.startswith(f"{deep}file") for found in pair.of_directories()] == [True]
+    finally:
+        remove_tree(tmp_path)  # pytest could not
 
 
 # --- SQLite ----------------------------------------------------------------------------------------------------------

@@ -36,6 +36,13 @@ def test_a_refusal_is_tried_once_more_before_it_is_left_out() -> None:
     assert [exemptions.decide_to_leave_out(1, answer(400), answer(500)) for _ in range(2)] == [False, True]
 
 
+def test_a_500_where_most_copies_were_unavailable_is_tried_once_more_and_then_left_out() -> None:
+    """During an outage the service never came as far as the error. The other way round, this copy may be loading."""
+    exemptions = Exemptions()
+    assert [exemptions.decide_to_leave_out(1, answer(500), answer(503)) for _ in range(2)] == [False, True]
+    assert not any(exemptions.decide_to_leave_out(2, answer(503), answer(500)) for _ in range(2))
+
+
 def test_a_copy_is_asked_again_once_unless_the_command_is_excused() -> None:
     exemptions = Exemptions()
     exemptions.excuse(2, 2, lost=False)

@@ -160,3 +160,15 @@ async def test_a_body_that_nobody_expects_is_the_last_thing_on_its_connection(
     assert answers == [Outcome(200, b"", request.body) for request in service.got], "in their order"
     assert [request.fields.get("connection") for request in service.got] == [None, "close", None, None]
     assert service.connections == 2
+
+
+@pytest.mark.parametrize(("ordered", "said"), [(True, None), (False, "close")])
+async def test_a_service_is_not_told_to_close_on_a_large_body_of_a_write(
+    service: TinyService, connect: Connect, ordered: bool, said: str | None
+) -> None:
+    """With some of it unread that would be a reset, which cuts a large answer at some copies."""
+    one = connect(service, depth=4)
+    one.lets_finish, service.answer = ordered, echo
+    await asyncio.gather(ask(one, post(bytes(100_000)).replace(b"POST", b"DELETE")), ask(one, post(b"1")))
+    assert [request.fields.get("connection") for request in service.got] == [said, None]
+    assert service.connections == 2

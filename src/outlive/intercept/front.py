@@ -236,8 +236,8 @@ def _refuse(request: Request, route: Route) -> Outcome | None:
         return _bad_field("A field that overrides the method with an unsafe one is taken with an ordered POST alone.")
     if request.method == b"HEAD" and route.mode is Mode.ORDERED and "HEAD" not in map(str.upper, route.methods):
         return _ORDERED_HEAD
-    if reads and _REQUEST_LINE.match(request.body):
-        return _bad_field("The body of a read begins like a request. A service that does not read it might execute it.")
+    if (reads or request.method == b"DELETE") and _REQUEST_LINE.match(request.body):
+        return _bad_field("The body begins like a request. A service that does not read it might execute it.")
     if b"idempotency-key" not in values:
         if route.key_required and route.mode is Mode.ORDERED:
             return problem(400, "key_required", "An Idempotency-Key is required", "Send one, and the same on a retry.")

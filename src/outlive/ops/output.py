@@ -142,7 +142,7 @@ def readable(line: bytes) -> str:
 
 def _fields(line: bytes) -> dict[str, Any]:
     """Return what a sidecar logged in a line; empty for a line of somebody else's."""
-    with contextlib.suppress(ValueError):
+    with contextlib.suppress(ValueError, RecursionError):
         fields = json.loads(line) if line.startswith(b"{") else None
         if isinstance(fields, dict) and fields.keys() >= {"event", "room"}:
             return fields

@@ -27,6 +27,7 @@ from typing import Any, Literal
 import msgspec
 
 from outlive import limits
+from outlive.durable import walk
 from outlive.replica.drivers import DirectoryDriver, attributes
 from outlive.storage.snapshots import Snapshot
 
@@ -101,7 +102,7 @@ def first_difference(one: Snapshot, other: Snapshot, room: Path, ignored: Sequen
 
 
 def _of_directories(one: Path, other: Path) -> Iterator[Difference]:
-    names = {path.relative_to(place).as_posix() for place in (one, other) for path in place.rglob("*")}
+    names = {path.relative_to(place).as_posix() for place in (one, other) for path in walk(place)}
     databases = {name for name in names if _is_database(one / name) and _is_database(other / name)}
     for name in sorted(names - {name + end for name in databases for end in _BESIDE_SQLITE}):
         kinds = [_kind(place / name, place) for place in (one, other)]

@@ -31,7 +31,7 @@ from typing import IO, Protocol, cast
 
 from outlive import limits
 from outlive.addresses import split_address
-from outlive.durable import below, fsync_path, remove_tree
+from outlive.durable import below, fsync_path, remove_tree, walk
 from outlive.errors import Misbehaviour
 from outlive.replica.processes import MARK, Processes
 
@@ -276,7 +276,7 @@ class DirectoryDriver:
         with tarfile.open(
             fileobj=cast("IO[bytes]", _Output(sink)), mode="w|", bufsize=PIECE_BYTES, format=tarfile.PAX_FORMAT
         ) as archive:
-            for path in _walk(self._directory):
+            for path in walk(self._directory):
                 deadline.check()
                 with contextlib.suppress(FileNotFoundError):
                     _add(archive, path, self._directory, names)
@@ -308,18 +308,10 @@ def _archive(pieces: Iterator[bytes]) -> tarfile.TarFile:
     return tarfile.open(fileobj=source, mode="r|", bufsize=PIECE_BYTES)
 
 
-def _walk(directory: Path) -> Iterator[Path]:
-    """Yield what is in a directory, parents first, in an order that depends on nothing but names."""
-    for path in sorted(directory.iterdir(), key=lambda path: os.fsencode(path.name)):
-        yield path
-        if path.is_dir() and not path.is_symlink():
-            yield from _walk(path)
-
-
 def _stamps(directory: Path) -> set[tuple[str, int, int]]:
     """Return name, size and time of each file that holds something; readers of SQLite make and remove the others."""
     stamps = set()
-    for path in _walk(directory):
+    for path in walk(directory):
         with contextlib.suppress(FileNotFoundError):
             found = path.lstat()
             if stat.S_ISREG(found.st_mode) and found.st_size and not path.name.endswith("-shm"):

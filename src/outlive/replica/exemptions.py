@@ -7,7 +7,7 @@
                       would do it now; a 4xx counts as such a     agreed failure
                       failure only if it is excused
     tried once more   it got a 5xx at most copies, and a 4xx      this copy is rebuilt with it, since that may be its
-                      here                                        own fault; the second time it is left out
+                      here; or a 503, and a 500 here              own fault; the second time it is left out
     asked again       it got a 5xx at this `contract` copy, and   this copy is rebuilt once; a second 5xx is believed
                       most copies have forgotten their answers
     skipped           the living copies may have left it out      the stand-in of a drill does the same

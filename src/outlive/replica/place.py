@@ -6,13 +6,12 @@ snapshot and the log, and files that were left over would make this copy differ 
 
 from __future__ import annotations
 
-import os
 import re
 import stat
 from pathlib import Path
 from typing import NamedTuple
 
-from outlive.durable import copy_tree, remove_tree, sync_file_system
+from outlive.durable import copy_tree, remove_tree, sync_file_system, walk
 from outlive.errors import StorageBroken
 
 CACHE = re.compile(r"__pycache__|\.(?:pytest|mypy|ruff|import_linter)_cache")
@@ -57,14 +56,16 @@ class Place(NamedTuple):
 def _files(directory: Path) -> dict[str, tuple[int, ...]]:
     """Return by name the kind and rights of all that is in there; but for directories, size and time of change too."""
     found: dict[str, tuple[int, ...]] = {}
-    for parent, directories, names in os.walk(directory):
-        nodes = ".cache" if parent.endswith("/node_modules") else None  # where Babel and its like keep theirs
-        directories[:] = [name for name in directories if not (CACHE.fullmatch(name) or name == nodes)]
-        for path in (Path(parent, name) for name in (*directories, *names)):
-            status = path.lstat()
-            contents = () if stat.S_ISDIR(status.st_mode) else (status.st_size, status.st_mtime_ns)
-            found[str(path.relative_to(directory))] = status.st_mode, *contents
+    for path in walk(directory, _is_cache) if directory.exists() else ():
+        status = path.lstat()
+        contents = () if stat.S_ISDIR(status.st_mode) else (status.st_size, status.st_mtime_ns)
+        found[str(path.relative_to(directory))] = status.st_mode, *contents
     return found
+
+
+def _is_cache(directory: Path) -> bool:
+    """Babel and its like keep theirs among the modules."""
+    return bool(CACHE.fullmatch(directory.name)) or directory.parts[-2:] == ("node_modules", ".cache")
 
 
 def _make(directory: Path, contents: Path | None, *, durable: bool) -> None:

@@ -30,6 +30,9 @@ from outlive.types import Outcome
 RESTARTING = "the service is being restarted"
 BODILESS_METHODS = frozenset((*SAFE_METHODS, b"DELETE"))
 """Services may not read a body that comes with these, and then execute it as the next request."""
+READ_WITH_HEAD_BYTES = 4096
+"""A server that closes with more of a body unread resets the connection. That cuts a large answer at some copies and
+not at others, so it is not told to close then."""
 FINISH_SECONDS = 1.0
 """Where nothing tells when the service is done with a call, it is once nothing has come for so long."""
 _LOOSE_FRAMING = re.compile(rb"^server: .* Python/\S+\r$", re.IGNORECASE | re.MULTILINE)
@@ -139,9 +142,12 @@ class Connection(asyncio.Protocol):
     def call(self, data: bytes, method: bytes, done: Callable[[Answer], None]) -> None:
         """Send a request; `done` is called once, from a later event."""
         self._parser.expect(method)
-        self._sent_body = data.find(b"\r\n\r\n") + 4 < len(data)
+        body_bytes = len(data) - data.find(b"\r\n\r\n") - 4
+        self._sent_body = body_bytes > 0
         if self._sent_body and method in BODILESS_METHODS:
-            data, self._sent_last = data.replace(b"\r\n", b"\r\nConnection: close\r\n", 1), True
+            self._sent_last = True
+            if body_bytes <= READ_WITH_HEAD_BYTES or not self._lets_finish:
+                data = data.replace(b"\r\n", b"\r\nConnection: close\r\n", 1)
         if method == b"HEAD":
             self._sent_last = True  # some services send the body all the same, which would begin the next answer
         if not self._calls:
