@@ -247,8 +247,11 @@ async def test_head_is_not_ordered_unless_the_route_names_it(door: Door) -> None
         (b'{"match": "GET / HTTP/1.1"}\n', 200),
     ],
 )
-async def test_a_read_carries_no_request_in_its_body(door: Door, body: bytes, status: int) -> None:
-    assert (await ask(door, b"GET /a", body=body)).status == status
+@pytest.mark.parametrize("line", [b"GET /a", b"DELETE /a"])
+async def test_a_read_or_a_delete_carries_no_request_in_its_body(
+    door: Door, line: bytes, body: bytes, status: int
+) -> None:
+    assert (await ask(door, line, body=body)).status == status
     assert (await ask(door, b"POST /stale", body=body)).status == status
 
 
