@@ -12,7 +12,7 @@ from tests.replica.three import ONE, THREE, TWO, Three
 from outlive import limits
 from outlive.replica.answers import DIGEST_BYTES, NOT_EXECUTED, UNKNOWN, without_fields
 from outlive.replica.majority import RETRIED
-from outlive.replica.notes import Resume, SetAside
+from outlive.replica.notes import Resume, SetAside, note_command
 from outlive.replica.retrials import IN_A_REPLAY, Retrial
 from outlive.replica.sessions import SessionTable
 from outlive.types import Outcome, ReplicaId
@@ -48,6 +48,17 @@ def test_copies_that_leave_out_other_fields_compare_the_rest() -> None:
     assert other is not None
     assert one.body == other.body
     assert one.head != other.head
+
+
+def test_the_note_of_an_earlier_retrial_is_not_named_as_a_request() -> None:
+    retrial, commands = Retrial(1, 3, 0), [note_command(Resume(1), b"n" * 16, 0, 0), command(2)]
+    for answer in ANSWERS[:2]:
+        retrial.agree()
+        retrial.restart(0)
+        for place, one in enumerate(commands, 1):
+            retrial.take(place, one, answer)
+    assert retrial.changed is not None
+    assert retrial.changed.command == commands[1]
 
 
 def test_the_first_command_that_is_answered_otherwise_than_agreed_is_named() -> None:

@@ -139,7 +139,7 @@ def test_a_killed_writer_leaves_whole_snapshots_only(tmp_path: Path) -> None:
 
 
 def test_every_flipped_byte_is_found_before_use(store: SnapshotStore, tmp_path: Path) -> None:
-    """None is silently wrong: the damaged snapshot is set aside, and the one before it is used."""
+    """None is silently wrong: the damaged snapshot is put aside, and the one before it is used."""
     older = made(store, 1, b"older" * 40)
     newer = made(store, 2, b"newer" * 40, [b"slice"])
     whole = newer.path.read_bytes()

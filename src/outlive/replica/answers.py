@@ -35,7 +35,8 @@ UNKNOWN = bytes(DIGEST_BYTES)
 operator has excused it."""
 
 NOT_EXECUTED = b"\0\1" + bytes(14)
-"""The command was not executed: it is a note, a repetition, or set aside. What a copy answered to it does not hold."""
+"""The command was not executed: it is a note, a repetition, or set aside. What a copy answered to it does not hold.
+Only the note that ends a retrial has an answer (see `retrials`)."""
 
 _BAD_GATEWAY = (502).to_bytes(2, "big")
 _SERVER_ERROR = (500).to_bytes(2, "big")

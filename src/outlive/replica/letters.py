@@ -58,7 +58,8 @@ _LIKELY = {"set-cookie": "random session ids", "location": "random ids", "etag":
 
 def request_line(head: bytes) -> str:
     """Return method and path, less the query, which may hold what is nobody's business."""
-    method, target, *_ = head.split(b" ", 2)
+    method, _, rest = head.partition(b" ")
+    target = rest.partition(b" ")[0]
     return f"{method.decode('latin-1')} {target.partition(b'?')[0].decode('latin-1')}"
 
 

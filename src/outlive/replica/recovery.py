@@ -209,7 +209,7 @@ class Recovery:
         """Become ready once this copy is level with the others, and again each time that it fell behind."""
         while self._inquest.open:
             await self._inquest.go_on()
-            self._believe_snapshots()
+            self._reset_restore_counts()
         while True:
             while not await self._is_level():
                 pass
@@ -218,13 +218,13 @@ class Recovery:
                 continue
             self._rebuilds.reset()
             self.why_rebuilt = ""
-            self._believe_snapshots()
+            self._reset_restore_counts()
             self._awake_at = self._loop.time()
             self._enter("ready")
             await self._fallen_behind()
             self._enter("lagging")
 
-    def _believe_snapshots(self) -> None:
+    def _reset_restore_counts(self) -> None:
         """The service has lived with the one that it was given."""
         if self._restorer is not None:
             self._restorer.tried.clear()
@@ -375,7 +375,7 @@ class Recovery:
         first, last = self._applier.current_index, self._applier.last_sent
         self._applier.stop()
         if self._majority.serves and first > self._majority.agreement.agreed:
-            self._believe_snapshots()  # or a few poisonous requests in a row would be blamed on the snapshot
+            self._reset_restore_counts()  # or a few poisonous requests in a row would be blamed on the snapshot
         if self._mode == "contract":
             self.starter.interrupted = Interrupted(first, last, cause, alone)
         else:

@@ -175,7 +175,7 @@ class Restorer:
         return await self._using(snapshot, SessionTable.load, snapshot.sessions())
 
     async def _using(self, snapshot: Snapshot, work: Callable[..., T], *what: Any) -> T:
-        """Do something with a snapshot's contents in a thread; a snapshot that fails in itself is set aside."""
+        """Do something with a snapshot's contents in a thread; a snapshot that fails in itself is put aside."""
         try:
             return await asyncio.to_thread(work, *what)
         except StorageBroken as error:

@@ -20,7 +20,7 @@ IN_A_REPLAY = "their answers in a replay"
 
 
 class Changed(NamedTuple):
-    """A command that this copy answers otherwise than when the answers were agreed, and the part that differs."""
+    """A request that this copy answers otherwise than when the answers were agreed, and the part that differs."""
 
     command: Command
     part: str
@@ -48,7 +48,8 @@ class Retrial:
         if not (self._is_whole and self.first <= index < self.at):
             return
         agreed = self._agreed[len(self._answers) : len(self._answers) + DIGEST_BYTES]
-        if self.changed is None and agreed not in (b"", answer):
+        is_request = bool(command.method)  # the note that ends an earlier retrial has an answer, too
+        if self.changed is None and is_request and agreed not in (b"", answer):
             self.changed = Changed(command, differing_part(answer, agreed, ()))
         self._is_whole = answer != UNKNOWN
         self._answers += answer

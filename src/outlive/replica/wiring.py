@@ -22,7 +22,8 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Transfer      a snapshot that leads further        Recovery
 
 Questions are set the same way. The lane asks Agreement whether to be `patient` with a command that a peer has answered.
-Rulings asks Reads whether the service `is_reading`, before it lets a suspect in.
+Rulings asks Reads whether the service `is_reading`, before it lets a suspect in. Two questions take real
+directories and processes, so `ops/compose.py` sets them: `Recovery.can_be_emptied` and `Checkpoints.has_new_worker`.
 
 The sidecar builds a `Copy` over real sockets, disks and processes; the simulator builds the same over modelled ones.
 """

@@ -7,7 +7,7 @@ manifest vouches for the whole, and names it among replicas.
     DIRECTORY/<slot>-<hash>.snapshot    whole
     DIRECTORY/<slot>-<hash>.partial     being fetched: of full length, manifest and trailer in place, chunks filled in
     DIRECTORY/<n>.new                   being written; removed when found at start
-    DIRECTORY/<slot>-<hash>.damaged     found damaged: set aside, never read again
+    DIRECTORY/<slot>-<hash>.damaged     found damaged: put aside, never read again
 
 Rules:
 
@@ -348,7 +348,7 @@ class SnapshotStore:
         self.log_start: Callable[[], Slot] = lambda: 0
         """Returns the slot up to which the log is cut. Unlike `proven`, that is still known after a restart."""
         self.doubted: frozenset[bytes] = frozenset()
-        """Manifest hashes of those that the service did not take back."""
+        """Manifest hashes of those that the service did not take back, or never came to serve with."""
         self.drops = 0
         """How often some were dropped. One that was being written meanwhile has escaped that."""
         self._pins: dict[bytes, float] = {}
@@ -379,7 +379,7 @@ class SnapshotStore:
         return next((snapshot for snapshot in self.held if snapshot.slot <= last), None)
 
     def newest_sound(self) -> Snapshot | None:
-        """Return the newest snapshot after all of it was verified; damaged ones are set aside."""
+        """Return the newest snapshot after all of it was verified; damaged ones are put aside."""
         for snapshot in self.held:
             try:
                 snapshot.verify()
@@ -511,8 +511,8 @@ class SnapshotStore:
             snapshot.path.unlink(missing_ok=True)
 
     def quarantine(self, snapshot: Snapshot, why: str) -> None:
-        """Never use this one again; the file stays for whoever wants to look, until the next one is set aside."""
-        log.error("snapshot set aside", name=snapshot.path.name, why=why)
+        """Never use this one again; the file stays for whoever wants to look, until the next one is put aside."""
+        log.error("snapshot put aside", name=snapshot.path.name, why=why)
         with self._lock:
             self._held = tuple(other for other in self._held if other is not snapshot)
         for older in self._directory.glob(f"*{DAMAGED}"):
