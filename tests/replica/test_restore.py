@@ -462,3 +462,20 @@ async def test_a_version_goes_back_past_the_last_one_only_for_what_that_lacks(tm
     assert not restorer.failure  # or the next deploy would be refused, though this version may be mended
     await restorer.confirm(old if lacking else new)
     assert restorer.unconfirmed == (TWO_VERSIONS_BACK if lacking else "a read differs")
+
+
+async def test_a_version_that_is_rolled_back_to_prefers_its_own_snapshot_to_one_that_it_changes(tmp_path: Path) -> None:
+    store, ordering = SnapshotStore(tmp_path, CLUSTER), MemoryOrdering([batch_of(command(n)) for n in range(30)])
+    own, new = made(store, 10, version="one"), made(store, 20, version="two")
+    ordering.trim(ordering.base_at(10))
+
+    async def read_back(snapshot: Snapshot) -> Doubt | None:
+        return Doubt("it adds /Stock", certain=False) if snapshot is new else None
+
+    restorer = Restorer(store, DirectoryDriver(tmp_path), ordering, _nobody, read_back)
+    restorer.version = "one"
+    with pytest.raises(RestoreFailed):
+        await restorer.confirm(new)
+    assert await restorer.newest() is own
+    await restorer.confirm(own)
+    assert not restorer.unconfirmed

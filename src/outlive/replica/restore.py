@@ -155,10 +155,14 @@ class Restorer:
             self._failure = ""
 
     def _can_start_before(self, snapshot: Snapshot, doubt: Doubt) -> bool:
-        """A new version may differ from the last on purpose. It need not understand what a still older one took."""
+        """A new version may differ from the last on purpose. It need not understand what a still older one took.
+
+        After a rollback it does understand its own.
+        """
         begin, taken_by = self._ordering.base.slot, snapshot.manifest.version
         any_version = taken_by == self.version or doubt.lacking
-        usable = (other for other in self._store.held if any_version or other.manifest.version == taken_by)
+        versions = taken_by, self.version
+        usable = (other for other in self._store.held if any_version or other.manifest.version in versions)
         earlier = any(begin <= other.slot < snapshot.slot for other in usable)
         return (earlier or not begin) and not self._all_failed
 
