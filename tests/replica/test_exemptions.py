@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from tests.replica.three import digest_of
 
 from outlive.replica.answers import DIGEST_BYTES, matching_count
@@ -36,10 +37,11 @@ def test_a_refusal_is_tried_once_more_before_it_is_left_out() -> None:
     assert [exemptions.decide_to_leave_out(1, answer(400), answer(500)) for _ in range(2)] == [False, True]
 
 
-def test_a_500_where_most_copies_were_unavailable_is_tried_once_more_and_then_left_out() -> None:
+@pytest.mark.parametrize("status", [500, 501, 502, 504])
+def test_a_failure_where_most_copies_were_unavailable_is_tried_once_more_and_then_left_out(status: int) -> None:
     """During an outage the service never came as far as the error. The other way round, this copy may be loading."""
     exemptions = Exemptions()
-    assert [exemptions.decide_to_leave_out(1, answer(500), answer(503)) for _ in range(2)] == [False, True]
+    assert [exemptions.decide_to_leave_out(1, answer(status), answer(503)) for _ in range(2)] == [False, True]
     assert not any(exemptions.decide_to_leave_out(2, answer(503), answer(500)) for _ in range(2))
 
 

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 from tests.replica.alone import Copy
-from tests.replica.parts import Answer, Request, http, until
+from tests.replica.parts import Answer, Request, hang, http, until
 
 from outlive import limits
 from outlive.replica.notes import SetAside
@@ -130,3 +130,31 @@ async def test_a_service_that_ends_after_so_many_requests_has_no_command_blamed(
     for life in range(1, LIVES):
         await begins(copy, life)
         assert copy.majority.rulings.fatal is None
+
+
+@pytest.mark.parametrize("fault", ["hangs", "ends"])
+@pytest.mark.parametrize(("times", "executed"), [(1, [b"1", b"2", b"3"]), (99, [b"1", b"3"])])
+async def test_a_command_that_got_503_is_left_out_if_a_replay_twice_gets_no_answer(
+    fault: str, times: int, executed: list[bytes]
+) -> None:
+    """The service was too busy to look at it. Once may be a kill."""
+    copy = Copy(call_seconds=1.0)
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"2" and 1 < len(copy.process.lives) <= 1 + times:
+            if fault == "ends":
+                end_later(copy, 0)
+            await hang(request, writer)
+        else:
+            writer.write(http(b"", 503 if request.body == b"2" else 200))
+
+    copy.tiny.answer = answer
+    copy.deliver(1, 2, 3)
+    copy.run()
+    try:
+        await copy.ready(3)
+        await copy.process.kill()
+        await until(lambda: len(copy.process.lives) > 2 and copy.recovery.ready)
+        assert copy.tiny.bodies() == executed
+    finally:
+        await copy.close()

@@ -184,10 +184,10 @@ def is_made_good(failure: bytes, answer: bytes) -> bool:
 
     An agreed 4xx is not made good: it tells of the state, not of the moment. Nor does another 5xx make it good, which
     may be this copy's own: left out for that, a command would lack here what it changed at the others before it failed.
-    A 500 for a 503 is the exception. A service that was unavailable did not come as far as the error.
+    An agreed 503 is the exception. A service that was unavailable did not come as far as the error.
     """
     agreed, ours = _code(failure), _code(answer)
-    return surely_failed(failure) and (ours < 500 <= agreed or (agreed, ours) == (503, 500))
+    return surely_failed(failure) and (ours < 500 <= agreed or agreed == 503 != ours)
 
 
 def excused(digests: bytes, *, lost: bool) -> bytes:

@@ -7,7 +7,8 @@
                       would do it now; a 4xx counts as such a     agreed failure
                       failure only if it is excused
     tried once more   it got a 5xx at most copies, and a 4xx      this copy is rebuilt with it, since that may be its
-                      here; or a 503, and a 500 here              own fault; the second time it is left out
+                      here; or a 503, and here another 5xx, or    own fault; the second time it is left out
+                      no answer
     asked again       it got a 5xx at this `contract` copy, and   this copy is rebuilt once; a second 5xx is believed
                       most copies have forgotten their answers
     skipped           the living copies may have left it out      the stand-in of a drill does the same
@@ -25,6 +26,7 @@ from outlive.replica.answers import (
     excused,
     is_made_good,
     matching_count,
+    may_have_failed,
     status_of,
     surely_failed,
 )
@@ -34,6 +36,7 @@ log = structlog.get_logger(room="replica")
 
 LEFT_OUT = "a command that failed at most copies is left out here: what it changed before it failed is missing"
 FAILS_AGAIN = "a request fails here, and the other copies have forgotten whether it succeeded there"
+_NO_ANSWER = (502).to_bytes(2, "big").ljust(DIGEST_BYTES, b"\0")
 
 
 class Exemptions:
@@ -78,12 +81,16 @@ class Exemptions:
         A failure that is excused is never made good: else some copies would do so, and others not.
         """
         is_excused_failure = surely_failed(agreed) and self._is_excused(index)
-        if is_made_good(agreed, ours) and surely_failed(ours) and index not in self._tried_once_more:
+        if is_made_good(agreed, ours) and may_have_failed(ours) and index not in self._tried_once_more:
             self._tried_once_more.add(index)
         elif is_made_good(agreed, ours) or (is_excused_failure and not matching_count(agreed, ours)):
             self._left_out[index] = status_of(agreed)
             log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
         return self._left_out.get(index) == status_of(agreed)
+
+    def note_no_answer(self, index: Index) -> None:
+        """Learn that the service ended or hung at a command which most copies have answered with 503."""
+        self.decide_to_leave_out(index, _NO_ANSWER, SAID_503)
 
     def decide_to_ask_again(self, index: Index) -> bool:
         """Say whether a copy is rebuilt for a 5xx that may be its alone: only once, and not if it is excused."""

@@ -260,6 +260,10 @@ class Majority:
         outcome = retrial.outcome
         return Verdict(NOTED, digest=UNKNOWN) if outcome is None else Verdict(outcome, digest=self.digest_of(outcome))
 
+    def is_known_to_end(self, index: Index) -> bool:
+        """Say whether a peer has executed a command. One that answered 503 may not have looked at it."""
+        return self.agreement.answered_by_peer(index) and not self.agreement.said_503(index)
+
     def answered(self, index: Index) -> Answered | None:
         """Return what this copy answered to a command, if that is not agreed yet, or has only just been."""
         return next((answered for answered in self._open if answered.at == index), None)

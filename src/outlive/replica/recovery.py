@@ -349,7 +349,8 @@ class Recovery:
         To drop it would undo an acknowledged write, and an earlier command, or another machine, may be to blame.
         """
         index, command = self._applier.current_index, self._applier.current_command
-        if command is None or index > self._majority.agreement.agreed:
+        agreement = self._majority.agreement
+        if command is None or index > agreement.agreed or agreement.said_503(index):
             return why
         return f"{why} to {request_line(command.head)}, command {index}, which was answered before: {HANG_HINT}"
 
@@ -374,7 +375,10 @@ class Recovery:
             return
         first, last = self._applier.current_index, self._applier.last_sent
         self._applier.stop()
-        if self._majority.serves and first > self._majority.agreement.agreed:
+        agreement = self._majority.agreement
+        if first <= agreement.agreed and agreement.said_503(first):
+            agreement.exemptions.note_no_answer(first)  # no ruling sets aside what is agreed
+        if self._majority.serves and first > agreement.agreed:
             self._reset_restore_counts()  # or a few poisonous requests in a row would be blamed on the snapshot
         if self._mode == "contract":
             self.starter.interrupted = Interrupted(first, last, cause, alone)
