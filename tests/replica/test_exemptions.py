@@ -45,6 +45,14 @@ def test_a_failure_where_most_copies_were_unavailable_is_tried_once_more_and_the
     assert not any(exemptions.decide_to_leave_out(2, answer(503), answer(500)) for _ in range(2))
 
 
+def test_two_accidents_do_not_add_up_if_the_503_was_given_again_in_between() -> None:
+    exemptions = Exemptions()
+    for _ in range(2):
+        exemptions.note_no_answer(1)
+        assert not exemptions.left_out(1, answer(503))
+        exemptions.note_503(1)
+
+
 def test_a_copy_is_asked_again_once_unless_the_command_is_excused() -> None:
     exemptions = Exemptions()
     exemptions.excuse(2, 2, lost=False)

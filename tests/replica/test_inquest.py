@@ -158,3 +158,29 @@ async def test_a_command_that_got_503_is_left_out_if_a_replay_twice_gets_no_answ
         assert copy.tiny.bodies() == executed
     finally:
         await copy.close()
+
+
+async def test_in_a_pipeline_only_the_command_that_hangs_is_left_out() -> None:
+    """The answer before it is held up too, as by a service that writes its answers together."""
+    copy = Copy(depth=4, call_seconds=1.0)
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        is_with_the_hanging_one = request.body in (b"2", b"3") and copy.applier.last_sent >= 3
+        if is_with_the_hanging_one and len(copy.process.lives) > 1:
+            await hang(request, writer)
+        else:
+            writer.write(http(b"", 200 if request.body == b"1" else 503))
+
+    copy.tiny.answer = answer
+    copy.deliver(1)
+    copy.run()
+    try:
+        await copy.ready(1)
+        copy.majority.believes_503 = True
+        copy.deliver(2, 3)
+        await copy.ready(3)
+        await copy.process.kill()
+        await until(lambda: len(copy.process.lives) > 2 and copy.recovery.ready, 60)
+        assert copy.tiny.bodies() == [b"1", b"2"]
+    finally:
+        await copy.close()

@@ -152,6 +152,24 @@ async def test_a_field_that_the_operator_ignores_does_not_count_after_a_rebuild(
     assert await drilled.report(ALL) == DrillReport("passed")
 
 
+@pytest.mark.parametrize("stored", [Outcome(503, b"", b"busy"), FAILED_BEFORE])
+async def test_what_living_copies_were_too_busy_for_is_left_out_also_if_it_fails(
+    drilled: Drilled, stored: Outcome
+) -> None:
+    async def fail_late_at_10(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"10":
+            drilled.service.notes.append(10)
+            writer.write(http(b"", 500))
+        else:
+            await drilled.service.serve(request, writer)
+
+    drilled.service.answer = fail_late_at_10
+    sessions = SessionTable()
+    sessions.store(10, command(10), stored)
+    drilled.sessions = list(sessions.dump())
+    assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
+
+
 @pytest.mark.parametrize("stored", [Outcome(500, b"", b"busy"), Outcome(504, b"", b"busy"), FAILED_BEFORE])
 async def test_what_failed_at_living_copies_for_a_moment_is_left_out(drilled: Drilled, stored: Outcome) -> None:
     """The 10th failed for a moment. The 11th always does, and not before it is kept."""

@@ -125,6 +125,8 @@ class Applier:
         """Readers that must not see a write under way, and a last checkpoint. No command is taken meanwhile."""
         self.until: Index = FOR_EVER
         """No command after this one is taken: the service has to show that it outlives those before."""
+        self.alone_until: Index = 0
+        """Up to here, commands are not pipelined: one of them has cut a replay short, and it has to show which."""
         self.stretch = 0
         """Grows with each stop and each new beginning: what was read off the service before may be another's now."""
         self._origin = Facts(NO_BASE, founders, 0, ORIGIN, True, 0)
@@ -322,7 +324,7 @@ class Applier:
         """Say whether a turn may follow those at the service. What is not executed waits, to keep indices in order."""
         command = turn.command
         ahead = self._sent[-1].end
-        if self._lane.single_use or (ahead is not None and ahead.quiet):
+        if self._lane.single_use or self._sent[0].index <= self.alone_until or (ahead is not None and ahead.quiet):
             return False
         rulings = self.majority.rulings
         if command is None or verdict.outcome is not None or rulings.is_suspect(turn.index):

@@ -5,7 +5,7 @@
                       operator has accepted the difference        operator has accepted it as `lost`
     left out          it failed at most copies, and this copy     this copy is rebuilt without it, and stands by the
                       would do it now; a 4xx counts as such a     agreed failure
-                      failure only if it is excused
+                      failure only if it is excused. Or see next
     tried once more   it got a 5xx at most copies, and a 4xx      this copy is rebuilt with it, since that may be its
                       here; or a 503, and here another 5xx, or    own fault; the second time it is left out
                       no answer
@@ -81,7 +81,8 @@ class Exemptions:
         A failure that is excused is never made good: else some copies would do so, and others not.
         """
         is_excused_failure = surely_failed(agreed) and self._is_excused(index)
-        if is_made_good(agreed, ours) and may_have_failed(ours) and index not in self._tried_once_more:
+        may_be_our_fault = may_have_failed(ours) and index not in self._tried_once_more
+        if is_made_good(agreed, ours) and may_be_our_fault:
             self._tried_once_more.add(index)
         elif is_made_good(agreed, ours) or (is_excused_failure and not matching_count(agreed, ours)):
             self._left_out[index] = status_of(agreed)
@@ -91,6 +92,10 @@ class Exemptions:
     def note_no_answer(self, index: Index) -> None:
         """Learn that the service ended or hung at a command which most copies have answered with 503."""
         self.decide_to_leave_out(index, _NO_ANSWER, SAID_503)
+
+    def note_503(self, index: Index) -> None:
+        """Learn that this copy has answered a command with 503. What kept it from that before was an accident."""
+        self._tried_once_more.discard(index)
 
     def decide_to_ask_again(self, index: Index) -> bool:
         """Say whether a copy is rebuilt for a 5xx that may be its alone: only once, and not if it is excused."""

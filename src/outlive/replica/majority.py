@@ -216,6 +216,8 @@ class Majority:
             what = f"command {index} ({request_line(command.head)}) has status {outcome.status} now"
             self._maybe_lost.append((index, what))
             log.warning("a request that fails now may have succeeded before", what=what)
+        if answer == SAID_503:
+            self.agreement.exemptions.note_503(index)
         self.agreement.record(index, answer, more=more)
         if index == self._marked_at == self.wrong.at and answer != UNKNOWN and not self.agreement.differs:
             self.mark_sound_until(index)  # no later command is at the service: `contract` allows no pipeline

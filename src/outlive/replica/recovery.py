@@ -309,6 +309,8 @@ class Recovery:
         any other, and the service ended  suspect                      inquest
         LOST, or one of several           suspect                      tried again on a connection of its own
         HUNG_UP, BROKEN or MALFORMED      502 is its answer            the same, and compared with the agreed one
+
+        An agreed 503 that gets no answer twice in a row is left out: see `_replay_got_no_answer`.
         """
         while True:
             failed = await self._failed.get()
@@ -375,15 +377,23 @@ class Recovery:
             return
         first, last = self._applier.current_index, self._applier.last_sent
         self._applier.stop()
-        agreement = self._majority.agreement
-        if first <= agreement.agreed and agreement.said_503(first):
-            agreement.exemptions.note_no_answer(first)  # no ruling sets aside what is agreed
-        if self._majority.serves and first > agreement.agreed:
+        if first <= self._majority.agreement.agreed:
+            self._replay_got_no_answer(first, last, alone=alone)
+        elif self._majority.serves:
             self._reset_restore_counts()  # or a few poisonous requests in a row would be blamed on the snapshot
         if self._mode == "contract":
             self.starter.interrupted = Interrupted(first, last, cause, alone)
         else:
             self._majority.rulings.failed(first, cause, alone=alone)
+
+    def _replay_got_no_answer(self, first: Index, last: Index, *, alone: bool) -> None:
+        """No ruling sets aside what is agreed. But one that got 503 is left out, once it is seen to be the cause."""
+        agreement = self._majority.agreement
+        if first < last:
+            self._applier.alone_until = max(self._applier.alone_until, last)
+        elif alone and agreement.said_503(first):
+            agreement.exemptions.note_no_answer(first)
+            self._reset_restore_counts()  # or a few such requests would be blamed on the snapshot
 
     def _note_end(self) -> None:
         """Open an inquest if the service ended while it was idle (the index is 0 then), or at an agreed command.

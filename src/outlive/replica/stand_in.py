@@ -410,6 +410,7 @@ async def _like_living(
 
         a command failed here, and not there      try again: only a failure that comes twice in a row is believed
         a command failed there, and not here      after that: leave it out, if the state `differs`
+        it got 503 there, and another 5xx here    the same
 
     A living copy is rebuilt in the same cases. Otherwise one locked file would stop all writes.
     Raises Misbehaviour if there is no end of that.
@@ -420,7 +421,8 @@ async def _like_living(
         failed_before, failed_here = failed_here, _worse(replay.outcomes, living)
         if not failed_here <= failed_before:
             continue
-        made_good = _failed(living) - _failed(replay.outcomes) - left_out
+        made_good = _failed(living) - _failed(replay.outcomes)
+        made_good = (made_good | (_not_looked_at(living) - _not_looked_at(replay.outcomes))) - left_out
         if not (made_good and differs(replay.state)):
             return replay
         left_out |= made_good
@@ -466,6 +468,11 @@ def _failed(outcomes: Mapping[Index, Outcome]) -> frozenset[Index]:
         if outcome == FAILED_BEFORE
         or (outcome.status >= 500 and outcome.status != 502 and outcome != OUTCOME_FORGOTTEN)
     )
+
+
+def _not_looked_at(outcomes: Mapping[Index, Outcome]) -> frozenset[Index]:
+    """Return the commands that a copy answered with 503, or left out. Any other failure may have changed more."""
+    return frozenset(index for index, outcome in outcomes.items() if outcome.status == 503 or outcome == FAILED_BEFORE)
 
 
 def _worse(outcomes: Mapping[Index, Outcome], living: Mapping[Index, Outcome]) -> frozenset[Index]:

@@ -267,7 +267,7 @@ class Transfer:
             self.samples.hear(offer.reads)
         if self.misread and offer.misread:
             self.misread.learn(offer.misread)
-        if offer.proven <= offer.slot:  # else it is ALL_TRUSTED, which proves nothing
+        if offer.proven <= offer.slot:  # else it may be ALL_TRUSTED, which proves nothing
             self.store.prove(offer.proven)
         if before is None or not self._lately(before):
             self._tell((sender,))  # it has just come, and may be in need

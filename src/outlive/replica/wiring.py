@@ -21,7 +21,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Drill         copies that hold different states    Majority, which has Rulings refuse all writes
     Transfer      a snapshot that leads further        Recovery
 
-Questions are set the same way. The lane asks Majority whether to be `patient` with a command that a peer has answered.
+Questions are set the same way. The lane asks Majority whether to be `patient` with a command that a peer has executed.
 Rulings asks Reads whether the service `is_reading`, before it lets a suspect in. Two questions take real
 directories and processes, so `ops/compose.py` sets them: `Recovery.can_be_emptied` and `Checkpoints.has_new_worker`.
 
