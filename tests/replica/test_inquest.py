@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator
 
 import pytest
+from structlog.testing import capture_logs
 from tests.replica.alone import Copy
-from tests.replica.parts import Answer, Request, hang, http, until
+from tests.replica.parts import Answer, Request, call, hang, http, until
 
 from outlive import limits
 from outlive.replica.notes import SetAside
+from outlive.replica.reads import Read, Reads
+from outlive.replica.recovery import READS_HINT
+from outlive.types import ReadMode
 
 ENDING: set[asyncio.Task[None]] = set()
 LIVES = 12
@@ -184,3 +189,20 @@ async def test_in_a_pipeline_only_the_command_that_hangs_is_left_out() -> None:
         assert copy.tiny.bodies() == [b"1", b"2"]
     finally:
         await copy.close()
+
+
+async def test_a_read_that_hangs_the_service_is_named(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The write behind it is innocent, and a peer has answered that."""
+    reads = Reads(copy.ordering, copy.applier, copy.pool, copy.pool, exclusive=False)
+    copy.deliver(1)
+    copy.run()
+    await copy.ready(1)
+    monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 2.0)
+    monkeypatch.setattr(limits, "ANSWERED_CALL_FACTOR", 2)
+    copy.tiny.answer = hang
+    await copy.process.kill()
+    await until(lambda: len(copy.process.lives) > 1 and copy.applier.in_flight)
+    with capture_logs() as logs:
+        reads.take(Read(call(method=b"GET"), ReadMode.STALE, 0, math.inf, lambda reply: None))
+        await until(lambda: READS_HINT in copy.recovery.why_rebuilt)
+    assert [one["request"] for one in logs if one["event"] == "a read got no answer"] == ["GET /"]

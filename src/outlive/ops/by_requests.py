@@ -102,6 +102,7 @@ class ByRequests:
     def status(self) -> dict[str, Any]:
         """Return what /status tells of this copy."""
         copy, server = self._copy, self._front.statistics()
+        several_workers = isinstance(copy.service, ChildService) and copy.service.several_workers
         return {
             "applied": copy.applier.applied,
             "confirmed": copy.majority.agreement.confirmed,
@@ -113,7 +114,7 @@ class ByRequests:
             "state_mode": self._config.state,
             "app_pid": copy.service.pid,
             "restarts": copy.service.restarts,
-            "several_workers": isinstance(copy.service, ChildService) and copy.service.several_workers,
+            "several_workers": several_workers and self._config.state != "directory",
             "why_not_up": copy.service.why_not_up if isinstance(copy.service, ChildService) else "",
             "may_lack": copy.unconfirmed,
             "may_be_lost": copy.majority.may_be_lost,

@@ -22,14 +22,19 @@ import re
 from collections import deque
 from collections.abc import Callable
 
+import structlog
+
 from outlive import limits
 from outlive.ordering import Ordering
 from outlive.protocols.canonical import delivery_bytes, read_bytes
 from outlive.protocols.fields import SAFE_METHODS
 from outlive.protocols.problems import problem
 from outlive.replica.apply import Applier
+from outlive.replica.letters import request_line
 from outlive.replica.upstream import Answer, CallFailed, Fate, Upstream
 from outlive.types import Call, Index, Outcome, ReadMode, Reply, Slot
+
+log = structlog.get_logger(room="replica")
 
 NO_QUORUM = problem(
     503,
@@ -253,8 +258,11 @@ class Reads:
     def _on_answer(self, read: Read, answer: Answer, sent_at: float) -> None:
         read.index = max(read.index, self._applier.last_sent)  # the service may have shown what it is just doing
         self._applier.holds -= self._exclusive
+        is_silent = isinstance(answer, CallFailed) and answer.fate is Fate.SILENT
+        if is_silent:  # it may have hung the service, and nothing else would name it
+            log.warning("a read got no answer", request=request_line(read.call.head))
         if self._exclusive:
-            if isinstance(answer, CallFailed) and answer.fate is Fate.SILENT and read.stretch == self._applier.stretch:
+            if isinstance(answer, CallFailed) and is_silent and read.stretch == self._applier.stretch:
                 self._applier.stop()  # the service has to end, or it may yet store this read's index after a write's
                 self._applier.on_call_failed(answer)
             self._applier.advance()  # first: whoever is answered may come with another read at once

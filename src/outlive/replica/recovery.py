@@ -40,6 +40,7 @@ log = structlog.get_logger(room="replica")
 
 State = Literal["starting", "replaying", "ready", "lagging", "down"]
 HANG_HINT = "if that lasts, mend what the service waits for, or give it a timeout and run it with --keep-log"
+READS_HINT = 'a read may have held the service up: look for "a read got no answer" in the log'
 
 
 class Recovery:
@@ -320,8 +321,9 @@ class Recovery:
                 return failed.why
             if failed.fate is Fate.SILENT:
                 since = self._lane.heard_at
-                others = self._pool.was_busy_since(since) or self.has_passed_since(since) or self._applier.in_flight > 1
-                why = self._name_if_agreed(failed.why)
+                reading = self._pool.was_busy_since(since)
+                others = reading or self.has_passed_since(since) or self._applier.in_flight > 1
+                why = self._name_if_agreed(failed.why, READS_HINT if reading else HANG_HINT)
                 self._distrust_index()
                 self._suspect("silent", alone=not others)
                 return why
@@ -345,7 +347,7 @@ class Recovery:
             log.warning("bad answer recorded as 502", index=self._applier.current_index, why=failed.why)
             self._applier.settle(BAD_UPSTREAM)
 
-    def _name_if_agreed(self, why: str) -> str:
+    def _name_if_agreed(self, why: str, hint: str) -> str:
         """Add the request that hangs in a replay, which no dead letter will name.
 
         To drop it would undo an acknowledged write, and an earlier command, or another machine, may be to blame.
@@ -354,7 +356,7 @@ class Recovery:
         agreement = self._majority.agreement
         if command is None or index > agreement.agreed or agreement.said_503(index):
             return why
-        return f"{why} to {request_line(command.head)}, command {index}, which was answered before: {HANG_HINT}"
+        return f"{why} to {request_line(command.head)}, command {index}, which was answered before: {hint}"
 
     def _distrust_index(self) -> None:
         """A `contract` service lives, and does not answer what another copy does: it may have stored just the index.
