@@ -153,8 +153,9 @@ class DeadLetters:
         reply = await self._submit(kept, kept.index)
         while reply.replayed and self._is_halted(reply):  # that key would get the same refusal for ever
             reply = await self._submit(kept, reply.index)
-        if self._is_halted(reply):
-            return _HALTED  # the hint for clients is no help to an operator
+        if self._is_halted(reply) and (halt := self._applier.sessions.halt) is not None:
+            hint = f"mend the service, and run `outlive deadletter drop {halt.index}`"  # clients are told to retry
+            return problem(503, "not_deterministic", f"All writes are refused. {halt.why}", hint)
         if not reply.index:
             return reply.outcome
         set_aside = self._rulings.of(reply.index) is not None
@@ -251,12 +252,6 @@ _UNDECIDED = problem(
 )
 _EXECUTED = problem(
     409, "executed", "The request was executed, and the copies differ since", "drop it once the service is mended"
-)
-_HALTED = problem(
-    503,
-    "not_deterministic",
-    "All writes are refused, since the copies differ",
-    "`outlive deadletter list` has the request at fault: mend the service, and drop that one",
 )
 _ANSWERED = problem(
     409,
