@@ -50,6 +50,7 @@ TESTED_ELSEWHERE = {
     "ops/sim_commands.py": "hands its options to the simulator: tests/sim/test_run.py",
     "ops/sidecar.py": "the composition of one replica: every test in tests/e2e runs three of them",
     "ops/stand_in.py": "the process that `ops/drill.py` starts: tests/ops/test_drill.py starts it too",
+    "replica/options.py": "data without behaviour",
     "replica/read_back.py": "needs real services and a real drill process: tests/e2e/test_read_back.py",
     "replica/wiring.py": "every replica that runs is connected by it, those of tests/e2e and of the simulator",
     "sim/child.py": "the service's process in every world: tests/sim/test_world.py",

@@ -21,7 +21,8 @@ from outlive.protocols.requests import Request as Parsed
 from outlive.protocols.requests import RequestParser
 from outlive.replica.majority import MajorityOptions
 from outlive.replica.notes import Note, Resume, SetAside, Unrepeatable, note_command, note_of
-from outlive.replica.wiring import Copy, CopyOptions
+from outlive.replica.options import CopyOptions
+from outlive.replica.wiring import Copy
 from outlive.types import Batch, Call, Outcome, ReplicaId, Reply
 from outlive.wire import decode_batch
 

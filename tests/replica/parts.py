@@ -325,6 +325,7 @@ class Process:
         self.pid: int | None = None
         self.restarts = 0
         self.is_proxied = False
+        self.backoff_resets = 0
         self.tiny = tiny
         self.lives: list[list[bytes]] = []
         """What each life was given, so far."""
@@ -340,6 +341,9 @@ class Process:
         if prepare is not None:
             await prepare()
         await self._start()
+
+    def reset_backoff(self) -> None:
+        self.backoff_resets += 1
 
     async def wait_listening(self) -> None:
         if self._dead.is_set():

@@ -19,9 +19,10 @@ from outlive.ordering import Delivered
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.cross_check import cross_check, kinds_of_writes, probes_for, restarts_for
 from outlive.replica.drivers import HttpDriver
+from outlive.replica.options import CopyOptions
 from outlive.replica.samples import Samples
 from outlive.replica.sessions import SessionTable
-from outlive.replica.stand_in import DrillReport, StandIn
+from outlive.replica.stand_in import ALONE, DrillReport, StandIn
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Outcome
 
@@ -86,7 +87,9 @@ class Checked:
     async def report(self, *ignored: str, start: Snapshot | None = None) -> DrillReport:
         address, work = self.shop.address, self.directory / str(len(self.process.lives))
         driver, samples = HttpDriver(address, "/snapshot", "/snapshot"), Samples(address, ignored)
-        stand_in = StandIn(work, self.process, driver, address, HttpLimits(), "volatile", samples)
+        stand_in = StandIn(
+            work, self.process, driver, samples, CopyOptions(CLUSTER, ALONE, address, work, HttpLimits())
+        )
         return await cross_check(stand_in, start, self.end, self.log[start.slot if start else 0 :])
 
 

@@ -85,6 +85,7 @@ async def test_requests_that_end_the_service_are_not_blamed_on_its_snapshot(
     await copy.ready(last)
     await copy.close()
     assert copy.keeper.bodies() == bodies(11, last)
+    assert copy.process.backoff_resets == len(kills), "nor does each cost a longer pause than the one before"
 
 
 async def test_a_snapshot_found_to_be_no_good_is_left_by_whoever_has_begun_with_it(copy: Copy) -> None:

@@ -20,18 +20,19 @@ from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN
 from outlive.replica.difference import CHANCE, Difference
 from outlive.replica.drivers import HttpDriver, StateDriver
+from outlive.replica.majority import MajorityOptions
 from outlive.replica.notes import SetAside, note_command
+from outlive.replica.options import CopyOptions
 from outlive.replica.samples import NO_ANSWER, Samples
 from outlive.replica.service import Prepare
 from outlive.replica.sessions import SessionTable
-from outlive.replica.stand_in import INCOMPLETE, INDEX_NOT_STORED, RESTARTED, DrillReport, StandIn, carry_out
+from outlive.replica.stand_in import ALONE, INCOMPLETE, INDEX_NOT_STORED, RESTARTED, DrillReport, StandIn, carry_out
 from outlive.replica.starter import StateMode
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Outcome
 
 START, END = 3, 70
 """Slots of one command each; more than are handed out at a time."""
-NOISE = ("X-Request-Id",)
 
 
 @pytest.fixture(autouse=True)
@@ -63,6 +64,18 @@ class Notes(TinyService):
             self.notes = json.loads(request.body)["notes"]
         writer.write(http(json.dumps(self.given()).encode() if method == "GET" else b"", self.status))
 
+    def fail_late_at(self, number: int) -> None:
+        """Answer this note with 500, once it is kept."""
+
+        async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+            if request.body == b"%d" % number:
+                self.notes.append(number)
+                writer.write(http(b"", 500))
+            else:
+                await self.serve(request, writer)
+
+        self.answer = answer
+
 
 class Drilled:
     """A drill of `service`, from a state at START to that of a living copy at END, which holds `more` than notes."""
@@ -77,6 +90,7 @@ class Drilled:
         self.more: Callable[[list[Any]], dict[str, Any]] = lambda notes: {}
         self.errors: dict[int, int] = {}
         self.mode: StateMode = "volatile"
+        self.majority = MajorityOptions(noise=("X-Request-Id",))
         self.sessions: list[bytes] = []
         """The table of the later snapshot, in slices."""
 
@@ -92,10 +106,8 @@ class Drilled:
 
     def stand_in(self, work: Path, ignored: tuple[str, ...] = ()) -> StandIn:
         address = self.service.address
-        samples = Samples(address, ignored)
-        return StandIn(
-            work, self.process, self.driver, address, HttpLimits(), self.mode, samples, 1, ignored, None, NOISE
-        )
+        options = CopyOptions(CLUSTER, ALONE, address, work, HttpLimits(), self.mode, majority=self.majority)
+        return StandIn(work, self.process, self.driver, Samples(address, ignored), options, ignored)
 
     async def report(self, end: list[Any], *ignored: str) -> DrillReport:
         work = self.work / str(len(self.process.lives))
@@ -156,32 +168,32 @@ async def test_a_field_that_the_operator_ignores_does_not_count_after_a_rebuild(
 async def test_what_living_copies_were_too_busy_for_is_left_out_also_if_it_fails(
     drilled: Drilled, stored: Outcome
 ) -> None:
-    async def fail_late_at_10(request: Request, writer: asyncio.StreamWriter) -> None:
-        if request.body == b"10":
-            drilled.service.notes.append(10)
-            writer.write(http(b"", 500))
-        else:
-            await drilled.service.serve(request, writer)
-
-    drilled.service.answer = fail_late_at_10
+    drilled.service.fail_late_at(10)
     sessions = SessionTable()
     sessions.store(10, command(10), stored)
     drilled.sessions = list(sessions.dump())
     assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
 
 
-@pytest.mark.parametrize("stored", [Outcome(500, b"", b"busy"), Outcome(504, b"", b"busy"), FAILED_BEFORE])
-async def test_what_failed_at_living_copies_for_a_moment_is_left_out(drilled: Drilled, stored: Outcome) -> None:
-    """The 10th failed for a moment. The 11th always does, and not before it is kept."""
+async def test_a_503_is_believed_of_a_service_that_has_said_it_is_ready(drilled: Drilled) -> None:
+    """Else it is started again and again, as one that may be loading."""
 
-    async def fail_late_at_11(request: Request, writer: asyncio.StreamWriter) -> None:
-        if request.body == b"11":
-            drilled.service.notes.append(11)
-            writer.write(http(b"", 500))
+    async def busy_at_first(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"4":
+            writer.write(http(b"", 503))
         else:
             await drilled.service.serve(request, writer)
 
-    drilled.service.answer = fail_late_at_11
+    drilled.service.answer = busy_at_first
+    drilled.majority, drilled.errors = MajorityOptions(believes_503=True), {4: 503}
+    assert await drilled.report([number for number in ALL if number != 4]) == DrillReport("passed")
+    assert len(drilled.process.lives) == 2
+
+
+@pytest.mark.parametrize("stored", [Outcome(500, b"", b"busy"), Outcome(504, b"", b"busy"), FAILED_BEFORE])
+async def test_what_failed_at_living_copies_for_a_moment_is_left_out(drilled: Drilled, stored: Outcome) -> None:
+    """The 10th failed for a moment. The 11th always does, and not before it is kept."""
+    drilled.service.fail_late_at(11)
     sessions = SessionTable()
     sessions.store(10, command(10), stored)
     sessions.store(11, command(11), Outcome(500, b"", b"busy"))

@@ -38,12 +38,13 @@ from outlive.replica.checkpoints import Schedule
 from outlive.replica.desk import AnswerDesk, World
 from outlive.replica.drivers import CommandDriver, DirectoryDriver, HttpDriver, StateDriver
 from outlive.replica.majority import DIRECTORY_NAME, MajorityOptions
+from outlive.replica.options import CopyOptions
 from outlive.replica.place import Place
 from outlive.replica.processes import Processes, processes_of
 from outlive.replica.read_back import ReadBack
 from outlive.replica.samples import Samples
 from outlive.replica.service import ChildService
-from outlive.replica.wiring import Copy, CopyOptions, Saving
+from outlive.replica.wiring import Copy, Saving
 from outlive.storage import Identity, LogStore
 from outlive.storage.snapshots import WHOLE, SnapshotStore, retire
 from outlive.transport import MeshOptions, StoreFacts, Transport
@@ -250,26 +251,34 @@ def front(config: SidecarConfig, desk: AnswerDesk, share: Shares) -> HttpServer:
     )
 
 
-def copy(
-    config: SidecarConfig, order: EmbeddedOrdering, mesh: Transport, share: Shares, observe: Callable[[float], None]
-) -> Copy:
-    """The copy of the service, and all that keeps it identical to the others."""
-    options = CopyOptions(
+def copy_options(config: SidecarConfig, *, first_life: bool) -> CopyOptions:
+    """What the settings say about a copy."""
+    return CopyOptions(
         cluster=config.cluster,
         me=ReplicaId(config.replica),
         address=config.app.address,
         answers=Path(config.data_dir) / DIRECTORY_NAME,
         majority=MajorityOptions(
-            config.answers == "majority", tuple(config.ignored_fields), places(config), order.first_life
+            wait=config.answers == "majority",
+            noise=tuple(config.ignored_fields),
+            places=places(config),
+            first_life=first_life,
+            believes_503=bool(config.app.ready),
         ),
         http=http_limits(config),
         state=config.state,
         pipeline=config.app.pipeline,
         call_seconds=config.call_seconds,
         ready=config.app.ready,
-        passes_max=share.passed,
-        tunnels_max=share.tunnels,
     )
+
+
+def copy(
+    config: SidecarConfig, order: EmbeddedOrdering, mesh: Transport, share: Shares, observe: Callable[[float], None]
+) -> Copy:
+    """The copy of the service, and all that keeps it identical to the others."""
+    options = copy_options(config, first_life=order.first_life)
+    options = options._replace(passes_max=share.passed, tunnels_max=share.tunnels)
     process = service(config)
     world = World(lambda: time.time_ns() // 1_000_000, random.SystemRandom())
     kept = saving(config)

@@ -68,10 +68,8 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path) -> DrillRepo
     assert driver is not None
     # Directories that need not last are not flushed to the disk.
     service = compose.service(msgspec.structs.replace(config, state="volatile"))
-    address, depth, ignored = config.app.address, config.app.pipeline, config.snapshot.ignore
-    http, samples = compose.http_limits(config), compose.samples(config)
-    places, noise = homes(work), tuple(config.ignored_fields)
-    stand_in = StandIn(work, service, driver, address, http, config.state, samples, depth, ignored, places, noise)
+    options = compose.copy_options(config, first_life=True)
+    stand_in = StandIn(work, service, driver, compose.samples(config), options, config.snapshot.ignore, homes(work))
     given = SnapshotStore(work, config.cluster).held
     if job == "read-back":
         lost = stand_in.between(given[0], SnapshotStore(work / GIVEN_BACK, config.cluster).held[0])

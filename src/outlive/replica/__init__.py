@@ -15,7 +15,7 @@ they are equal again; `histories` find a copy that has parted in spite of all th
 
 `checkpoints` takes snapshots of the service through one of the `drivers`, `restore` begins with them; `transfer` gets
 them from peers, chunk by chunk as `chunk_requests` shares them out; `drill` has a `stand_in` try them, and tells by the
-`difference` of states whether copies have parted; `trimming` drops the log they stand for. `wiring` connects them.
-`read_back` checks each restore, also by `samples` of reads, and `misread` remembers one that failed.
+`difference` of states whether copies have parted; `trimming` drops the log they stand for. `wiring` connects them,
+as `options` say. `read_back` checks each restore, also by `samples` of reads, and `misread` remembers one that failed.
 Nothing here knows how the order comes about.
 """

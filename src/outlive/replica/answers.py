@@ -180,14 +180,19 @@ def any_server_error(digests: bytes) -> bool:
 
 
 def is_made_good(failure: bytes, answer: bytes) -> bool:
-    """Say whether the agreed `failure` was a 5xx, and this copy's `answer` is none: a file was locked, a disk full.
+    """Say what `makes_good` does, of two digests."""
+    return makes_good(_code(failure), _code(answer))
+
+
+def makes_good(agreed: int, ours: int) -> bool:
+    """Say whether the `agreed` status is a 5xx, and this copy's is none: a file was locked, a disk full.
 
     An agreed 4xx is not made good: it tells of the state, not of the moment. Nor does another 5xx make it good, which
     may be this copy's own: left out for that, a command would lack here what it changed at the others before it failed.
     An agreed 503 is the exception. A service that was unavailable did not come as far as the error.
+    An agreed 502 is never made good: it may stand for an answer that was cut off after all was done.
     """
-    agreed, ours = _code(failure), _code(answer)
-    return surely_failed(failure) and (ours < 500 <= agreed or agreed == 503 != ours)
+    return agreed != 502 and (ours < 500 <= agreed or agreed == 503 != ours)
 
 
 def excused(digests: bytes, *, lost: bool) -> bytes:

@@ -36,7 +36,6 @@ log = structlog.get_logger(room="replica")
 
 LEFT_OUT = "a command that failed at most copies is left out here: what it changed before it failed is missing"
 FAILS_AGAIN = "a request fails here, and the other copies have forgotten whether it succeeded there"
-_NO_ANSWER = (502).to_bytes(2, "big").ljust(DIGEST_BYTES, b"\0")
 
 
 class Exemptions:
@@ -81,17 +80,25 @@ class Exemptions:
         A failure that is excused is never made good: else some copies would do so, and others not.
         """
         is_excused_failure = surely_failed(agreed) and self._is_excused(index)
-        may_be_our_fault = may_have_failed(ours) and index not in self._tried_once_more
-        if is_made_good(agreed, ours) and may_be_our_fault:
-            self._tried_once_more.add(index)
+        if is_made_good(agreed, ours) and may_have_failed(ours):
+            self._leave_out_the_second_time(index, agreed)
         elif is_made_good(agreed, ours) or (is_excused_failure and not matching_count(agreed, ours)):
-            self._left_out[index] = status_of(agreed)
-            log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
+            self._leave_out(index, agreed)
         return self._left_out.get(index) == status_of(agreed)
 
     def note_no_answer(self, index: Index) -> None:
         """Learn that the service ended or hung at a command which most copies have answered with 503."""
-        self.decide_to_leave_out(index, _NO_ANSWER, SAID_503)
+        self._leave_out_the_second_time(index, SAID_503)
+
+    def _leave_out_the_second_time(self, index: Index, agreed: bytes) -> None:
+        """The first failure may be this copy's own accident."""
+        if index in self._tried_once_more:
+            self._leave_out(index, agreed)
+        self._tried_once_more.add(index)
+
+    def _leave_out(self, index: Index, agreed: bytes) -> None:
+        self._left_out[index] = status_of(agreed)
+        log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
 
     def note_503(self, index: Index) -> None:
         """Learn that this copy has answered a command with 503. What kept it from that before was an accident."""

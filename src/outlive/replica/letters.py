@@ -83,7 +83,7 @@ def refusal_for(letter: Letter) -> Outcome:
     hint = (
         f"{causes}if the service was changed, go back to the old version, else mend it or ignore the field; writes are"
         f" refused until you then run `outlive deadletter drop {letter.index}`; this attempt was not executed: send it"
-        " again after the drop, under the same key, or under a new one if this has `Idempotency-Replayed: true`"
+        " again after the drop; with `Idempotency-Replayed: true` this is an old answer, and you need a new key"
     )
     title = letter.why
     while True:  # a longer refusal would be stored without its body, and a retry would not get its code

@@ -62,6 +62,8 @@ class MajorityOptions(NamedTuple):
     """Matches the directories in which copies run: each may name its own in its answers."""
     first_life: bool = False
     """This replica has never run before, so no earlier life of it has answered anything."""
+    believes_503: bool = False
+    """The service says at a ready path when it has loaded, so a 503 after that is meant for the command."""
 
 
 class Trouble(NamedTuple):
@@ -149,7 +151,7 @@ class Majority:
         """The last command that was set aside after this copy had answered it. A rebuild takes long to get there."""
         self.serves = False
         """Since the service was started, it has answered a command with something else than 503."""
-        self.believes_503 = False
+        self.believes_503 = options.believes_503
         """It is known that the service does not load; else it may, as long as `_may_be_loading` says so."""
         self.had_time_to_load = False
         """The same, until this copy is ready: it got the longest pause. The next start may load again."""

@@ -382,7 +382,7 @@ class Recovery:
         if first <= self._majority.agreement.agreed:
             self._replay_got_no_answer(first, last, alone=alone)
         elif self._majority.serves:
-            self._reset_restore_counts()  # or a few poisonous requests in a row would be blamed on the snapshot
+            self._blame_request()
         if self._mode == "contract":
             self.starter.interrupted = Interrupted(first, last, cause, alone)
         else:
@@ -395,7 +395,12 @@ class Recovery:
             self._applier.alone_until = max(self._applier.alone_until, last)
         elif alone and agreement.said_503(first):
             agreement.exemptions.note_no_answer(first)
-            self._reset_restore_counts()  # or a few such requests would be blamed on the snapshot
+            self._blame_request()
+
+    def _blame_request(self) -> None:
+        """Hold this end against neither snapshot nor service. A few such requests in a row would cost ever more."""
+        self._reset_restore_counts()
+        self._service.reset_backoff()
 
     def _note_end(self) -> None:
         """Open an inquest if the service ended while it was idle (the index is 0 then), or at an agreed command.

@@ -77,6 +77,10 @@ class Service(Protocol):
         """
         ...
 
+    def reset_backoff(self) -> None:
+        """Have the next start come soon: a request is to blame for the end, so a longer pause would not help."""
+        ...
+
     async def wait_listening(self) -> None:
         """Return once a service is ready, fresh or not."""
         ...
@@ -223,10 +227,14 @@ class ChildService:
         if self._started_at is not None:
             self.restarts += 1
             if now - self._started_at > limits.BACKOFF_RESET_SECONDS:
-                self._backoff = limits.BACKOFF_SECONDS_MIN
+                self.reset_backoff()
             await asyncio.sleep(self._backoff)
             self._backoff = min(self._backoff * 2, limits.BACKOFF_SECONDS_MAX)
         self._started_at = asyncio.get_running_loop().time()
+
+    def reset_backoff(self) -> None:
+        """Have the next start come after the shortest pause."""
+        self._backoff = limits.BACKOFF_SECONDS_MIN
 
     async def wait_listening(self) -> None:
         """Start the process if it does not run; return once it is ready."""

@@ -33,19 +33,19 @@ from outlive import limits
 from outlive.consensus.core import Change
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered, OrderingStatus
-from outlive.protocols.fields import HttpLimits
-from outlive.replica.answers import NOISE, AnswerDigest, without_fields
+from outlive.replica.answers import AnswerDigest, makes_good, without_fields
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applied, Applier
 from outlive.replica.difference import Difference, first_difference
 from outlive.replica.drivers import StateDriver
 from outlive.replica.letters import request_line
-from outlive.replica.majority import Majority, MajorityOptions
+from outlive.replica.majority import Majority
+from outlive.replica.options import CopyOptions
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import Restorer
 from outlive.replica.samples import ANSWER, MISSING_STATE, NO_ANSWER, Probed, Samples
 from outlive.replica.service import Service
 from outlive.replica.sessions import SessionTable
-from outlive.replica.starter import Starter, StateMode
+from outlive.replica.starter import Starter
 from outlive.replica.upstream import Upstream
 from outlive.storage.snapshots import Facts, Snapshot, SnapshotStore
 from outlive.types import NO_BASE, Base, Batch, Index, Membership, Outcome, ReplicaId, Slot
@@ -159,9 +159,8 @@ class Nobody:
 class StandIn:
     """Throwaway copies of a service, one after another, each in a new directory below `home`.
 
-    Args: `service` is not started yet; it and `driver` have an address and places of their own. `depth` calls are sent
-    ahead of their answers. The places in `ignored` are not compared, nor in answers what matches `homes`, or the
-    fields in `noise`.
+    Args: `service` is not started yet; it and `driver` have places of their own. `options` are the living copy's, with
+    another address. The places in `ignored` are not compared, nor in answers what matches `homes`.
     """
 
     def __init__(
@@ -169,26 +168,18 @@ class StandIn:
         home: Path,
         service: Service,
         driver: StateDriver,
-        address: str,
-        http: HttpLimits,
-        mode: StateMode,
         samples: Samples,
-        depth: int = 1,
+        options: CopyOptions,
         ignored: Sequence[str] = (),
         homes: re.Pattern[bytes] | None = None,
-        noise: tuple[str, ...] = NOISE,
     ) -> None:
         self._home = home
         self._service = service
         self._driver = driver
-        self._address = address
-        self._http = http
-        self._mode = mode
-        self._depth = depth
-        self._ignored = ignored
         self._samples = samples
+        self._options = options
+        self._ignored = ignored
         self._digest_of = AnswerDigest(places=homes)
-        self._noise = noise
         self._numbers = itertools.count(1)
 
     def room(self) -> Path:
@@ -245,7 +236,7 @@ class StandIn:
         the `restarts`, where batches end, the service is started anew from its export. `probes` are heads of reads.
         Raises OutliveError if it does not get there.
         """
-        room, last = self.room(), until or start
+        room, last, options = self.room(), until or start, self._options
         assert last is not None
         store, facts = SnapshotStore(room, last.manifest.cluster), (start or last).manifest.facts
         if start is None:
@@ -255,13 +246,13 @@ class StandIn:
             store.adopt(Snapshot(room / "start", start.data))
         past = Past(facts.base, facts.membership, log)
         # Calls get far more time than `call_seconds`: `ops/stand_in.py` raises the limit for this whole process.
-        lane = Upstream(self._address, self._http, 1, depth=self._depth)
-        pool = Upstream(self._address, self._http, 1)
+        lane = Upstream(options.address, options.http, 1, depth=options.pipeline)
+        pool = Upstream(options.address, options.http, 1)
         lane.watch(self._service)
-        options = MajorityOptions(wait=False, noise=self._noise, first_life=True)
-        majority = Majority(ALONE, past, Nobody(), room / "answers", lambda: facts.time_ms, lambda: b"", options)
+        alone = options.majority._replace(wait=False, first_life=True)
+        majority = Majority(ALONE, past, Nobody(), room / "answers", lambda: facts.time_ms, lambda: b"", alone)
         majority.agreement.exemptions.skipped = left_out
-        applier = Applier(past, lane, majority, self._depth, facts.membership)
+        applier = Applier(past, lane, majority, options.pipeline, facts.membership)
         end = last.index
         # There it stands still, for good.
         applier.due = lambda before, after: any(before.commands < stop <= after.commands for stop in (*restarts, end))
@@ -269,9 +260,10 @@ class StandIn:
         failures: dict[Index, Outcome] = {}
         applier.on_applied = functools.partial(_keep_failure, failures)
         restorer = Restorer(store, self._driver, past, _nobody)
-        mode = "volatile" if self._mode == "contract" else self._mode  # it never goes on from a state of its own
+        is_contract = options.state == "contract"
+        mode = "volatile" if is_contract else options.state  # it never goes on from a state of its own
         recovery = Recovery(mode, self._service, past, applier, lane, pool, restorer)
-        recovery.starter.may_share_state = self._mode == "contract"
+        recovery.starter.may_share_state = is_contract
         running = asyncio.create_task(recovery.run())
         try:
             for stop in restarts:
@@ -281,7 +273,7 @@ class StandIn:
             await self._arrival(end, applier, restorer, running)
             state = await asyncio.to_thread(take_state, self._driver, store, start or last)
             misread = await asyncio.to_thread(self._samples.differing, last)
-            told = await _told_index(recovery.starter) if self._mode == "contract" else None
+            told = await _told_index(recovery.starter) if is_contract else None
             probed = [await asyncio.to_thread(self._samples.probe, head, end) for head in probes]
             return Replay(state, failures | applier.sessions.outcomes(), misread, left_out, told, probed)
         finally:
@@ -309,7 +301,8 @@ class StandIn:
             if applier.applied > furthest:
                 furthest, since = applier.applied, loop.time()
             if loop.time() - since > limits.DRILL_SILENCE_SECONDS_MAX:
-                what = f"gets no further than index {furthest}" if furthest else f"does not come up at {self._address}"
+                address = self._options.address
+                what = f"gets no further than index {furthest}" if furthest else f"does not come up at {address}"
                 raise Misbehaviour(f"a second copy of the service {what}")
             await asyncio.sleep(limits.TICK_SECONDS)
 
@@ -421,8 +414,7 @@ async def _like_living(
         failed_before, failed_here = failed_here, _worse(replay.outcomes, living)
         if not failed_here <= failed_before:
             continue
-        made_good = _failed(living) - _failed(replay.outcomes)
-        made_good = (made_good | (_not_looked_at(living) - _not_looked_at(replay.outcomes))) - left_out
+        made_good = {at for at in living if makes_good(_status(living, at), _status(replay.outcomes, at))} - left_out
         if not (made_good and differs(replay.state)):
             return replay
         left_out |= made_good
@@ -460,19 +452,15 @@ async def _wrong_read(replay: Replay, replay_without: ReplayWithout) -> Differen
     return msgspec.structs.replace(first, at=ANSWER) if second == first else second
 
 
+def _status(outcomes: Mapping[Index, Outcome], index: Index) -> int:
+    """Return the status of a copy's answer; 0 if it is not known. What was left out changed as little as a 503."""
+    outcome = outcomes.get(index, OUTCOME_FORGOTTEN)
+    return 0 if outcome == OUTCOME_FORGOTTEN else 503 if outcome == FAILED_BEFORE else outcome.status
+
+
 def _failed(outcomes: Mapping[Index, Outcome]) -> frozenset[Index]:
     """Return the commands that a copy failed, or left out. A 502 may stand for an answer that broke off."""
-    return frozenset(
-        index
-        for index, outcome in outcomes.items()
-        if outcome == FAILED_BEFORE
-        or (outcome.status >= 500 and outcome.status != 502 and outcome != OUTCOME_FORGOTTEN)
-    )
-
-
-def _not_looked_at(outcomes: Mapping[Index, Outcome]) -> frozenset[Index]:
-    """Return the commands that a copy answered with 503, or left out. Any other failure may have changed more."""
-    return frozenset(index for index, outcome in outcomes.items() if outcome.status == 503 or outcome == FAILED_BEFORE)
+    return frozenset(index for index in outcomes if 502 != _status(outcomes, index) >= 500)
 
 
 def _worse(outcomes: Mapping[Index, Outcome], living: Mapping[Index, Outcome]) -> frozenset[Index]:

@@ -33,29 +33,27 @@ from __future__ import annotations
 import asyncio
 import functools
 from collections.abc import Callable, Coroutine
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import structlog
 
 from outlive import limits
 from outlive.ordering import Ordering
-from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applier
 from outlive.replica.checkpoints import Checkpoints, Schedule
 from outlive.replica.desk import ID_BYTES, AnswerDesk, World
 from outlive.replica.drill import Drill, Stage
 from outlive.replica.drivers import StateDriver
 from outlive.replica.heartbeat import Heartbeat
-from outlive.replica.majority import Majority, MajorityOptions
+from outlive.replica.majority import Majority
 from outlive.replica.one_copy import OneCopy
+from outlive.replica.options import CopyOptions
 from outlive.replica.read_back import ReadBack
 from outlive.replica.reads import Reads
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import Restorer
 from outlive.replica.service import Service
 from outlive.replica.stand_in import not_taken_back
-from outlive.replica.starter import StateMode
 from outlive.replica.transfer import Transfer
 from outlive.replica.trimming import Trimmer
 from outlive.replica.tunnels import Tunnels
@@ -65,26 +63,6 @@ from outlive.transport import Channel, Transport
 from outlive.types import Index, ReplicaId
 
 log = structlog.get_logger(room="replica")
-
-
-class CopyOptions(NamedTuple):
-    """What an operator, or a simulated world, decides about one copy."""
-
-    cluster: str
-    me: ReplicaId
-    address: str
-    """Of the service, "host:port"."""
-    answers: Path
-    """Directory for what this replica answered, and has to stand by."""
-    http: HttpLimits
-    state: StateMode = "volatile"
-    pipeline: int = 1
-    call_seconds: float = limits.CALL_SECONDS
-    ready: str = ""
-    """A path, if any, that the service answers with 2xx once it is up."""
-    majority: MajorityOptions = MajorityOptions()
-    passes_max: int = limits.PASS_CONNECTIONS_MAX
-    tunnels_max: int = limits.TUNNELS_MAX
 
 
 class Saving(NamedTuple):
@@ -143,7 +121,6 @@ class Copy:
         else:
             self.trimmer = self._keep_snapshots(saving, mesh, reads, options, world)
         self.recovery = Recovery(options.state, service, ordering, applier, self.lane, self.pool, self._restorer)
-        majority.believes_503 |= bool(options.ready)  # such a service has said that it has loaded
         self._single_use = options.answers / "single-use"
         self.lane.single_use = self._single_use.exists()
         self.recovery.on_single_use = self._keep_single_use

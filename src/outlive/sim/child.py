@@ -51,6 +51,9 @@ class Child:
         self._ended = ended = asyncio.Event()
         self.program = self._launch(self.kept, ended.set)
 
+    def reset_backoff(self) -> None:
+        """Do nothing: the pause before a start is drawn by chance."""
+
     async def wait_listening(self) -> None:
         """Start it if it does not run."""
         if self.program is None or not self.program.alive:

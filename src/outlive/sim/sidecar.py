@@ -16,7 +16,8 @@ from outlive.replica.checkpoints import Schedule
 from outlive.replica.desk import World
 from outlive.replica.majority import MajorityOptions
 from outlive.replica.notes import Resume, SetAside
-from outlive.replica.wiring import Copy, CopyOptions, Saving
+from outlive.replica.options import CopyOptions
+from outlive.replica.wiring import Copy, Saving
 from outlive.sim.child import Child, Driver
 from outlive.sim.judged import JudgedCodec, JudgedCore, JudgedSnapshots, judge_differences
 from outlive.sim.loop import Loop
