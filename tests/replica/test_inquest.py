@@ -165,6 +165,52 @@ async def test_a_command_that_got_503_is_left_out_if_a_replay_twice_gets_no_answ
         await copy.close()
 
 
+async def test_streams_do_not_keep_a_hanging_command_that_got_503_from_being_left_out() -> None:
+    """Their clients come back at each start, and the service's silence could be their doing."""
+    copy = Copy(call_seconds=1.0)
+    streamed_at = -math.inf
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        nonlocal streamed_at
+        if request.body == b"1" and len(copy.process.lives) > 1:
+            if not copy.applier.is_trying:
+                streamed_at = asyncio.get_running_loop().time()
+            await hang(request, writer)
+        else:
+            writer.write(http(b"", 503 if request.body == b"1" else 200))
+
+    copy.tiny.answer, copy.majority.believes_503 = answer, True
+    copy.recovery.has_passed_since = lambda time: streamed_at > time
+    copy.deliver(1, 2)
+    copy.run()
+    try:
+        await copy.ready(2)
+        await copy.process.kill()
+        await until(lambda: "POST /" in copy.recovery.why_rebuilt)
+        await until(lambda: copy.recovery.ready)
+        assert copy.tiny.bodies() == [b"2"]
+        assert not copy.applier.is_trying
+    finally:
+        await copy.close()
+
+
+async def test_a_failure_that_came_of_a_503_before_it_is_not_left_out_with_that(copy: Copy) -> None:
+    """The third changes something, and fails for want of the second. It has to do so again."""
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        is_busy = request.body == b"2" and len(copy.process.lives) == 1
+        lacks = request.body == b"3" and (len(copy.process.lives) == 1 or b"2" not in copy.tiny.bodies())
+        writer.write(http(b"", 503 if is_busy else 500 if lacks else 200))
+
+    copy.tiny.answer = answer
+    copy.deliver(1, 2, 3, 4)
+    copy.run()
+    await copy.ready(4)
+    await copy.process.kill()
+    await until(lambda: len(copy.process.lives) > 2 and copy.recovery.ready)
+    assert copy.tiny.bodies() == [b"1", b"3", b"4"]
+
+
 async def test_in_a_pipeline_only_the_command_that_hangs_is_left_out() -> None:
     """The answer before it is held up too, as by a service that writes its answers together."""
     copy = Copy(depth=4, call_seconds=1.0)

@@ -175,6 +175,18 @@ async def test_what_living_copies_were_too_busy_for_is_left_out_also_if_it_fails
     assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
 
 
+async def test_a_failure_that_came_of_a_503_before_it_is_not_left_out_with_that(drilled: Drilled) -> None:
+    async def need_10_at_11(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"11" and 10 not in drilled.service.notes:
+            drilled.service.notes.append(11)
+            writer.write(http(b"", 500))
+        else:
+            await drilled.service.serve(request, writer)
+
+    drilled.service.answer, drilled.errors = need_10_at_11, {10: 503, 11: 500}
+    assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
+
+
 async def test_a_503_is_believed_of_a_service_that_has_said_it_is_ready(drilled: Drilled) -> None:
     """Else it is started again and again, as one that may be loading."""
 

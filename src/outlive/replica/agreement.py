@@ -184,6 +184,7 @@ class Agreement:
     def restart(self, index: Index) -> None:
         """The service stands at `index`, as a snapshot has it, and executes again what comes after."""
         self.executed, self._differs_at, self._scanning = index, 0, None
+        self.exemptions.restart()
         if index > self.agreed:
             self._skip(index)  # no snapshot is kept before a majority stands behind it
         self._step()

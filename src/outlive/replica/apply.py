@@ -126,7 +126,7 @@ class Applier:
         self.until: Index = FOR_EVER
         """No command after this one is taken: the service has to show that it outlives those before."""
         self.alone_until: Index = 0
-        """Up to here, commands are not pipelined: one of them has cut a replay short, and it has to show which."""
+        """Up to here, the service gets one command at a time and nothing else: a replay was cut short there."""
         self.stretch = 0
         """Grows with each stop and each new beginning: what was read off the service before may be another's now."""
         self._origin = Facts(NO_BASE, founders, 0, ORIGIN, True, 0)
@@ -263,6 +263,11 @@ class Applier:
     def current_command(self) -> Command | None:
         """The one at `current_index`."""
         return self._sent[0].command if self._sent else None
+
+    @property
+    def is_trying(self) -> bool:
+        """Whether a command is in question. Streams and passed calls wait, or a silence could be their doing."""
+        return self.majority.rulings.in_question or self.applied < self.alone_until
 
     @property
     def last_sent(self) -> Index:

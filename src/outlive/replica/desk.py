@@ -281,7 +281,7 @@ class AnswerDesk:
         self, call: Call, accept: bytes | None, deadline: float, done: Callable[[Outcome, Upgrade | None], None]
     ) -> None:
         """Ask the service for an upgrade, as `Tunnels.open` does, if there is room for one more."""
-        if self._closed or self._applier.majority.rulings.in_question:
+        if self._closed or self._applier.is_trying:
             done(NOT_READY, None)
         elif not self._tunnels.room:
             done(OVERLOADED, None)

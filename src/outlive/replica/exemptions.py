@@ -5,13 +5,17 @@
                       operator has accepted the difference        operator has accepted it as `lost`
     left out          it failed at most copies, and this copy     this copy is rebuilt without it, and stands by the
                       would do it now; a 4xx counts as such a     agreed failure
-                      failure only if it is excused. Or see next
+                      failure only if it is excused
     tried once more   it got a 5xx at most copies, and a 4xx      this copy is rebuilt with it, since that may be its
                       here; or a 503, and here another 5xx, or    own fault; the second time it is left out
                       no answer
     asked again       it got a 5xx at this `contract` copy, and   this copy is rebuilt once; a second 5xx is believed
                       most copies have forgotten their answers
     skipped           the living copies may have left it out      the stand-in of a drill does the same
+
+An agreed 503 says that the service did not look at the request, so a replay may meet it for the first time. If it
+succeeds there, it is left out at once. If it fails otherwise, hangs or ends the service, it is left out the second time
+in a row. Other failures after it are judged by the next replay, since they may have come of its absence.
 
 Nothing here is on disk. What is excused stands in the log, and the rest is found again by a replay.
 """
@@ -30,6 +34,7 @@ from outlive.replica.answers import (
     status_of,
     surely_failed,
 )
+from outlive.replica.notes import FOR_EVER
 from outlive.types import Index
 
 log = structlog.get_logger(room="replica")
@@ -49,6 +54,12 @@ class Exemptions:
         """With the status of the failure. If that was this copy's own, the majority may still give another."""
         self._tried_once_more: set[Index] = set()
         self._asked_again: set[Index] = set()
+        self._first_shed: Index = FOR_EVER
+        """The first command that got 503 at most copies, and that this life of the service has looked at."""
+
+    def restart(self) -> None:
+        """Learn that another life of the service begins."""
+        self._first_shed = FOR_EVER
 
     def excuse(self, first: Index, last: Index, *, lost: bool) -> None:
         """Excuse the commands from `first` to `last`."""
@@ -80,6 +91,10 @@ class Exemptions:
         A failure that is excused is never made good: else some copies would do so, and others not.
         """
         is_excused_failure = surely_failed(agreed) and self._is_excused(index)
+        if agreed == SAID_503 and is_made_good(agreed, ours):
+            self._first_shed = min(self._first_shed, index)
+        elif index > self._first_shed and not is_excused_failure:
+            return False
         if is_made_good(agreed, ours) and may_have_failed(ours):
             self._leave_out_the_second_time(index, agreed)
         elif is_made_good(agreed, ours) or (is_excused_failure and not matching_count(agreed, ours)):

@@ -352,7 +352,7 @@ class Majority:
         """Have this copy rebuilt, if it may have executed the command at `index`."""
         if self.last_sent() >= index:
             # What this copy says from now on rests on it. What it said before is known, and compared by itself.
-            # So it counts as differing from where it stands, not from `index`.
+            # So it counts as differing from where it stands; from `index` once the agreement has come that far.
             self.agreement.disregard(self.agreement.executed)
             self.on_rebuild(Trouble(index, why))
 

@@ -234,7 +234,7 @@ class Reads:
         """Send a read that is due, else keep it until something more is applied."""
         applier, rulings = self._applier, self._applier.majority.rulings
         if read.mode is ReadMode.PASS:
-            due = not rulings.in_question
+            due = not applier.is_trying
         else:
             due = applier.running and read.point <= applier.point and read.at_least <= applier.applied
             due = due and not rulings.is_due_for_trial(applier.applied + 1)

@@ -40,6 +40,7 @@ log = structlog.get_logger(room="replica")
 
 State = Literal["starting", "replaying", "ready", "lagging", "down"]
 HANG_HINT = "if that lasts, mend what the service waits for, or give it a timeout and run it with --keep-log"
+SHED_HINT = "that was with 503, so it is left out if this goes on"
 READS_HINT = 'a read may have held the service up: look for "a read got no answer" in the log'
 
 
@@ -152,7 +153,7 @@ class Recovery:
 
     async def _cycle(self) -> None:
         """From a service to be started up to its end."""
-        pause = limits.BACKOFF_SECONDS_MIN
+        pause, began_at = limits.BACKOFF_SECONDS_MIN, self._loop.time()
         while not await self.starter.start():
             await asyncio.sleep(pause)
             pause = min(2 * pause, limits.BACKOFF_SECONDS_MAX)
@@ -176,7 +177,7 @@ class Recovery:
         self._applier.start()
         catching_up = asyncio.create_task(self._catch_up())
         dying = asyncio.create_task(self._service.wait_ended())
-        failing = asyncio.create_task(self._unbearable_failure())
+        failing = asyncio.create_task(self._unbearable_failure(began_at))
         differing = asyncio.create_task(self._troubles.get())
         overtaken = asyncio.create_task(self.starter.overtaken.wait())
         hanging = asyncio.create_task(self._hang())
@@ -301,7 +302,7 @@ class Recovery:
         index, since = self._applier.current_index, self._lane.waiting_seconds
         return since > limits.STALL_SECONDS_MAX and self._majority.agreement.answered_by_peer(index)
 
-    async def _unbearable_failure(self) -> str:
+    async def _unbearable_failure(self, began_at: float) -> str:
         """Judge failed calls; return why the service must be rebuilt, once one can't be settled otherwise.
 
         the call                          its command is not agreed    it is agreed, so this is a replay
@@ -312,6 +313,7 @@ class Recovery:
         HUNG_UP, BROKEN or MALFORMED      502 is its answer            the same, and compared with the agreed one
 
         An agreed 503 that gets no answer twice in a row is left out: see `_replay_got_no_answer`.
+        What kept a service busy before `began_at` does not count, for that was another process.
         """
         while True:
             failed = await self._failed.get()
@@ -320,7 +322,7 @@ class Recovery:
                 self._note_end()
                 return failed.why
             if failed.fate is Fate.SILENT:
-                since = self._lane.heard_at
+                since = max(self._lane.heard_at, began_at)
                 reading = self._pool.was_busy_since(since)
                 others = reading or self.has_passed_since(since) or self._applier.in_flight > 1
                 why = self._name_if_agreed(failed.why, READS_HINT if reading else HANG_HINT)
@@ -354,8 +356,10 @@ class Recovery:
         """
         index, command = self._applier.current_index, self._applier.current_command
         agreement = self._majority.agreement
-        if command is None or index > agreement.agreed or agreement.said_503(index):
+        if command is None or index > agreement.agreed:
             return why
+        if agreement.said_503(index):
+            hint = SHED_HINT
         return f"{why} to {request_line(command.head)}, command {index}, which was answered before: {hint}"
 
     def _distrust_index(self) -> None:
@@ -389,11 +393,15 @@ class Recovery:
             self._majority.rulings.failed(first, cause, alone=alone)
 
     def _replay_got_no_answer(self, first: Index, last: Index, *, alone: bool) -> None:
-        """No ruling sets aside what is agreed. But one that got 503 is left out, once it is seen to be the cause."""
+        """No ruling sets aside what is agreed. But one that got 503 is left out, once it is seen to be the cause.
+
+        For that it has to be alone at the service, which the next replay sees to.
+        """
         agreement = self._majority.agreement
-        if first < last:
+        was_shed = agreement.said_503(first)
+        if first < last or was_shed:
             self._applier.alone_until = max(self._applier.alone_until, last)
-        elif alone and agreement.said_503(first):
+        if first == last and was_shed and alone:
             agreement.exemptions.note_no_answer(first)
             self._blame_request()
 

@@ -405,7 +405,9 @@ async def _like_living(
         a command failed there, and not here      after that: leave it out, if the state `differs`
         it got 503 there, and another 5xx here    the same
 
-    A living copy is rebuilt in the same cases. Otherwise one locked file would stop all writes.
+    What got 503 goes first: another command may have failed for want of it, after it had changed something.
+    A living copy is rebuilt in the same cases. Otherwise one locked file would stop all writes. A stand-in is no voter
+    and agrees on no answer, so its own `Majority` does none of this.
     Raises Misbehaviour if there is no end of that.
     """
     left_out = failed_here = frozenset[Index]()
@@ -417,7 +419,7 @@ async def _like_living(
         made_good = {at for at in living if makes_good(_status(living, at), _status(replay.outcomes, at))} - left_out
         if not (made_good and differs(replay.state)):
             return replay
-        left_out |= made_good
+        left_out |= {at for at in made_good if _status(living, at) == 503} or made_good
     raise Misbehaviour(NO_END)
 
 
