@@ -28,7 +28,6 @@ from outlive import limits
 from outlive.addresses import is_loopback, join_address
 from outlive.errors import Misuse
 from outlive.intercept import policy
-from outlive.replica.answers import NOISE
 from outlive.strict_toml import Check, Sourced, defaults, nested, suggest
 from outlive.transport.tls import TlsFiles
 
@@ -222,8 +221,8 @@ class SidecarConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     """first: answers leave once this copy gave them; a fault of it, or the loss of a machine, can take them back."""
     call_seconds: Seconds = limits.CALL_SECONDS
     """Time for one ordered call: past it at a majority of the copies, the request is set aside."""
-    ignored_fields: FieldNames = field(default_factory=lambda: [*NOISE])
-    """Fields left out when the copies' answers are compared; the same at all replicas."""
+    ignored_fields: FieldNames = []
+    """Fields left out when the copies' answers are compared, beside Date and its like; the same at all replicas."""
     request_seconds: Seconds = limits.REQUEST_SECONDS_MAX
     loop: Loop = "auto"
 
@@ -300,8 +299,8 @@ class RunConfig(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """first: answers leave once this copy gave them; a fault of it, or the loss of a machine, can take them back."""
     call_seconds: Seconds = limits.CALL_SECONDS
     """Time for one ordered call: past it at a majority of the copies, the request is set aside."""
-    ignored_fields: FieldNames = field(default_factory=lambda: [*NOISE])
-    """Fields left out when the copies' answers are compared; the same at all replicas."""
+    ignored_fields: FieldNames = []
+    """Fields left out when the copies' answers are compared, beside Date and its like; the same at all replicas."""
     request_seconds: Seconds = limits.REQUEST_SECONDS_MAX
     loop: Loop = "auto"
     snapshot: SnapshotConfig = SnapshotConfig()

@@ -98,7 +98,7 @@ def test_writes_are_refused_until_an_operator_has_seen_why(clusters: Clusters) -
 
 
 def test_what_may_differ_and_how_long_a_call_may_take_are_for_the_operator_to_say(clusters: Clusters) -> None:
-    settings = ("--ignored-fields", "Date", "--ignored-fields", "X-Ticket", "--call-seconds", "0.5")
+    settings = ("--ignored-fields", "X-Ticket", "--call-seconds", "0.5")
     cluster = clusters.start(UVICORN, *settings, *OPTIONS, project=PROJECT)
     with Client(cluster.urls()[0], seconds_max=60) as client:
         assert client.ask("POST", "/visits").status == 200

@@ -144,7 +144,7 @@ def test_copies_of_a_service_that_forgets_begin_with_the_log(clusters: Clusters)
 
 def test_chance_that_no_answer_shows_is_found_in_the_state_and_no_write_follows(clusters: Clusters) -> None:
     noted = Noted(clusters, "--ids")
-    assert b"/id of its state (random ids)" in noted.until_refused().body
+    assert b"/id (random ids)" in noted.until_refused().body
     found = statuses(noted.cluster)
     (one, *_) = drilled(found, "parted")
     assert one["snapshots"]["drill"]["why"].endswith("/id; the likely cause: random ids")
@@ -161,7 +161,7 @@ def test_a_contract_copy_that_has_lost_a_write_is_found_and_gets_it_back(cluster
         with contextlib.closing(sqlite3.connect(noted.cluster.data_dir / f"r{number}/app/notes.db")) as files, files:
             files.execute("UPDATE notes SET text = ? WHERE rowid = 1", (f"lost at r{number}",))
     refusal = json.loads(noted.until_refused().body)
-    assert "/text of its state" in refusal["title"]
+    assert re.search("their state at .*/text", refusal["title"])
     (index,) = re.findall(r"deadletter drop (\d+)", refusal["hint"])
     drop = (sys.executable, "-m", "outlive", "deadletter", "drop", index, "--data-dir", noted.cluster.data_dir)
     subprocess.run(drop, check=True, timeout=30)

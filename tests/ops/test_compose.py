@@ -100,10 +100,10 @@ async def test_answers_are_compared_as_the_operator_says(
     made = config(tmp_path, answers=answers, ignored_fields=["X-Id"])
     order, mesh = compose.ordering(made, None, on_broken=lambda error: None)
     copy = compose.copy(made, order, mesh, compose.shares(made, 1 << 20), lambda seconds: None)
-    one, other, dated = (
-        copy.majority.digest_of(Outcome(200, head, b"")) for head in (b"X-Id: 1\r\n", b"X-Id: 2\r\n", b"Date: 1\r\n")
+    one, dated, other = (
+        copy.majority.digest_of(Outcome(200, head, b"")) for head in (b"X-Id: 1\r\n", b"Date: 1\r\n", b"X-No: 1\r\n")
     )
-    assert one == other != dated
+    assert one == dated != other
     copy.majority.agreement.record(1, one, more=False)
     assert (copy.majority.agreement.may_leave, copy.majority.agreement.confirmed) == (may_leave, 0)
     await copy.close()

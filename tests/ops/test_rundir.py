@@ -358,6 +358,15 @@ def test_a_deploy_whose_restore_failed_is_undone_by_running_the_version_before(t
     assert directory.admit(failed, one, keep_log=keep_log).versions == [one]
 
 
+def test_a_rollback_that_misses_a_file_is_told_which(tmp_path: Path) -> None:
+    directory, files = RunDirectory(tmp_path), {"app.js": "good", "package.json": "old"}
+    cluster = with_a_snapshot(directory, Version(["node"], files))
+    deployed = directory.admit(cluster, Version(["node"], {"app.js": "bad", "package.json": "new"}))
+    failed = msgspec.structs.replace(deployed, snapshots_doubted=True)
+    with pytest.raises(IdentityRefused, match=r"nor is this a rollback: package\.json changed since the version that"):
+        directory.admit(failed, Version(["node"], files | {"package.json": "new"}))
+
+
 @pytest.mark.parametrize("keep_log", [False, True])
 def test_a_service_is_restored_if_another_version_has_run_since_the_snapshot(tmp_path: Path, keep_log: bool) -> None:
     """That one may have migrated it, and died before it was ready."""

@@ -118,7 +118,7 @@ def test_checkpoints_that_fail_are_named() -> None:
 
 def test_what_a_restored_service_may_lack_is_said_once() -> None:
     (line,) = view.doubts([READY, READY | {"may_lack": "/orders"}, READY | {"may_lack": "/orders"}])
-    assert line.endswith("unless that is a migration: /orders")
+    assert line.endswith("right only for a migration: /orders")
 
 
 def test_why_a_copy_is_rebuilt_is_said() -> None:
@@ -165,7 +165,7 @@ def test_a_run_tells_once_what_a_new_version_may_have_lost(*, live: bool) -> Non
     with view.Display(Console(file=out, width=160), live=live) as display:
         for _ in range(2):
             display.update([READY | {"may_lack": "it loses /orders/0"}])
-    assert out.getvalue().count("-- | warning: the service may lack some of its snapshot") == 1
+    assert out.getvalue().count("-- | warning: the state may differ from its snapshot") == 1
 
 
 def test_off_a_terminal_changes_are_lines_and_repetitions_are_not() -> None:

@@ -48,7 +48,7 @@ def test_when_a_cookie_expires_is_left_out() -> None:
 def test_what_is_noise_can_be_told() -> None:
     digest_of = AnswerDigest(noise=("location",))
     assert digest_of(answer()) == digest_of(answer(head=b"Content-Type: application/json\r\n"))
-    assert digest_of(answer(head=HEAD + b"Date: today\r\n")) != digest_of(answer())
+    assert digest_of(answer(head=HEAD + b"Date: today\r\n")) == digest_of(answer())
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ from tests.replica.three import ONE, THREE, TWO, Three, digest_of
 from outlive import limits
 from outlive.ops.view import doubts
 from outlive.replica import kept_ledger, majority
-from outlive.replica.answers import NOISE, UNKNOWN
+from outlive.replica.answers import UNKNOWN
 from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.exemptions import FAILS_AGAIN
 from outlive.replica.letters import letter
@@ -75,7 +75,7 @@ async def test_a_rescue_right_after_a_kill_keeps_the_answers_that_have_left(tmp_
     three = failed_at_most(tmp_path)
     await until(lambda: three.views[ONE].agreement.may_leave == 2)
     left = shutil.copytree(tmp_path / "r1", tmp_path / "killed" / "r1")
-    majority.forget_lost_answers(2, (), left, NOISE)
+    majority.forget_lost_answers(2, (), left, ())
     assert Three(left.parent, 2).views[ONE].agreement.is_agreed_failure(1)
 
 
@@ -90,8 +90,8 @@ async def test_a_copy_whose_lone_failure_is_dropped_counts_as_wrong(
         three.answer(THREE, index, status=status if index == 2 else 200)
     three.views[THREE].close()
     if rescued:
-        majority.forget_lost_answers(3, (), tmp_path / "r3", NOISE)
-    options = MajorityOptions(noise=NOISE if rescued else ("Date",))
+        majority.forget_lost_answers(3, (), tmp_path / "r3", ())
+    options = MajorityOptions(noise=() if rescued else ("X-Id",))
     ordering = MemoryOrdering(three.log)
     Majority(THREE, ordering, Nobody(), tmp_path / "r3", WORLD.now_ms, bytes, options).close()
     assert three.start(THREE).wrong.at == wrong_at

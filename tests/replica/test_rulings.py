@@ -17,7 +17,7 @@ from tests.replica.three import ONE, THREE, TWO, Three
 
 from outlive import limits
 from outlive.errors import LogsDiffer, StorageBroken
-from outlive.replica.answers import NOISE, AnswerDigest
+from outlive.replica.answers import AnswerDigest
 from outlive.replica.letters import letter
 from outlive.replica.notes import Report, Resume, SetAside, Unrepeatable, note_command, note_of
 from outlive.replica.sessions import SessionTable
@@ -170,7 +170,7 @@ async def test_reports_are_compared_as_answers_are_while_replicas_ignore_other_f
     three: Three, ignored: tuple[str, ...], cause: str | None
 ) -> None:
     """Or a client would get an answer to a command that is then set aside."""
-    digests = AnswerDigest(), AnswerDigest(), AnswerDigest((*NOISE, *ignored))
+    digests = AnswerDigest(), AnswerDigest(), AnswerDigest(ignored)
     for me, digest_of, body in zip((ONE, TWO, THREE), digests, (b"same", b"other", b"same"), strict=True):
         answer = digest_of(Outcome(200, b"X-Took: %d\r\n" % me, body))
         three.views[me].rulings.tell(Report(1, me, answer, "differs", kind=digest_of.kind))

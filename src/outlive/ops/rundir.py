@@ -46,6 +46,7 @@ from outlive.types import ReplicaId
 
 LOCK_NAME = "lock"
 CLUSTER_NAME = "cluster.json"
+SERVED = "the version that took them"
 
 
 class RunInfo(msgspec.Struct, frozen=True):
@@ -278,19 +279,21 @@ class RunDirectory:
 
     def _way_back(self, cluster: ClusterInfo, version: Version) -> str:
         """Name the data that this version left at a deploy, if a later one has taken a snapshot since."""
-        left = [one.path for one in map(RunDirectory, self.path.glob("before-*")) if one._is_of(cluster, version)]
+        left = [path for path, theirs in self._versions_left(cluster) if theirs == version]
         if not left or self._earlier_version(cluster) == version.digest:
             return ""
         last = max(left, key=lambda path: (len(path.name), path.name))
         return f"for the state that this version left, without the writes since, use --data-dir {last}"
 
-    def _is_of(self, cluster: ClusterInfo, version: Version) -> bool:
-        """Say whether this `before-N` holds what that version left of that cluster."""
-        try:
-            known = self.known_cluster()
-        except (Broken, OSError):
-            return False  # it can't be run either
-        return known is not None and (known.cluster, known.versions[:1]) == (cluster.cluster, [version])
+    def _versions_left(self, cluster: ClusterInfo) -> Iterator[tuple[Path, Version]]:
+        """Yield each `before-N` of this cluster, with the version that left it."""
+        for path in self.path.glob("before-*"):
+            try:
+                known = RunDirectory(path).known_cluster()
+            except (Broken, OSError):
+                continue  # it can't be run either
+            if known is not None and known.cluster == cluster.cluster and known.versions:
+                yield path, known.versions[0]
 
     def _refuse_if_lacking(self, cluster: ClusterInfo, change: str, ignored: Sequence[str], way_back: str) -> None:
         """Raise IdentityRefused if the newest snapshot of any replica is known to leave state out.
@@ -315,8 +318,11 @@ class RunDirectory:
         """Raise IdentityRefused if a restore or a drill has failed, except in a deploy which this version undoes."""
         if cluster.snapshots_doubted and not self._undoes_deploy(cluster, version):
             undo = "to undo a deploy and all writes since, give the newest before-N in there as --data-dir; "
+            earlier = self._earlier_version(cluster)
+            before = next((one for _, one in self._versions_left(cluster) if one.digest == earlier), version)
+            way_back = "" if before == version else f"; nor is this a rollback: {before.change_to(version, SERVED)}"
             raise IdentityRefused(
-                f"{change}, and the snapshots have failed a restore or a drill - {self.path}",
+                f"{change}, and the snapshots have failed a restore or a drill{way_back} - {self.path}",
                 "if this change mends that, and answers requests as the last version did, add --keep-log; if a flag"
                 f" does, run the last version once with that; {undo if any(self.path.glob('before-*')) else ''}"
                 "`outlive logs` says what failed",

@@ -53,7 +53,7 @@ class Version(msgspec.Struct, frozen=True):
         """Stands for all of it."""
         return hashlib.sha256(msgspec.json.encode(self)).hexdigest()
 
-    def change_to(self, other: Version) -> str:
+    def change_to(self, other: Version, since: str = "the log here was last used") -> str:
         """Say what is different in `other`."""
         if self.command != other.command:
             return f"the log here was written by `{shlex.join(self.command)}`"
@@ -61,7 +61,7 @@ class Version(msgspec.Struct, frozen=True):
         changed = sorted(name for name in names if self.files.get(name) != other.files.get(name))
         more = f" and {len(changed) - NAMES_MAX} more" if len(changed) > NAMES_MAX else ""
         named = ", ".join(changed[:NAMES_MAX])
-        return f"{named}{more} changed since the log here was last used"
+        return f"{named}{more} changed since {since}"
 
 
 class Stopped(NamedTuple):

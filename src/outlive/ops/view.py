@@ -160,7 +160,7 @@ def troubles(rows: Sequence[Row]) -> list[str]:
 def doubts(rows: Sequence[Row]) -> list[str]:
     """What an operator has to look at, though it may be as it should."""
     lacks = dict.fromkeys(filter(None, (row.get("may_lack") for row in rows)))
-    lines = [f"the service may lack some of its snapshot, unless that is a migration: {why}" for why in lacks]
+    lines = [f"the state may differ from its snapshot, which is right only for a migration: {why}" for why in lacks]
     failing = dict.fromkeys(filter(None, (row.get("may_be_lost") for row in rows)))
     lines += [
         f"a write may be lost, if it had succeeded just before the replicas went down: {what}" for what in failing

@@ -45,7 +45,7 @@ SAID_503 = (503).to_bytes(2, "big").ljust(DIGEST_BYTES, b"\0")
 """The service answered 503, as most do while they load."""
 
 NOISE = ("Date", "Server", "Age", "Server-Timing", "X-Runtime", "X-Response-Time", "X-Process-Time")
-"""Fields that tell of the moment or of the process, not of the state. Those that Outlive sets are always left out."""
+"""Fields that tell of the moment or of the process, not of the state. Those that Outlive sets are left out, too."""
 _OWN = (b"outlive-", b"log-index")
 _EXPIRY = re.compile(rb";\s*expires=[^;]*", re.IGNORECASE)
 """Of a cookie: its server counts it from the moment of the answer."""
@@ -53,7 +53,7 @@ _HEADS_MAX = 1024
 
 
 class AnswerDigest:
-    """Computes digests. Left out are the fields in `noise`, and the directories of copies, which match `places`.
+    """Computes digests. Left out are NOISE, the fields in `noise`, and directories of copies, which match `places`.
 
     Equal texts have to stay equal: a client may name any copy's directory. Addresses count, for a service that stores
     its own is not the same everywhere.
@@ -62,9 +62,9 @@ class AnswerDigest:
     several things that are wrong.
     """
 
-    def __init__(self, noise: Iterable[str] = NOISE, places: re.Pattern[bytes] | None = None) -> None:
+    def __init__(self, noise: Iterable[str] = (), places: re.Pattern[bytes] | None = None) -> None:
         self._places = places
-        self._noise = frozenset(name.lower().encode() for name in noise)
+        self._noise = frozenset(name.lower().encode() for name in (*NOISE, *noise))
         self.kind = blake2b(b"5 " + b" ".join(sorted(self._noise)), digest_size=16).digest()
         """Digests of another kind left out other fields: `without_fields` makes them comparable."""
         self._heads: dict[bytes, tuple[bytes, int]] = {}

@@ -22,7 +22,6 @@ from outlive.errors import StorageBroken
 from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement, WrongAnswer
 from outlive.replica.answers import (
-    NOISE,
     NOT_EXECUTED,
     SAID_503,
     UNKNOWN,
@@ -56,8 +55,8 @@ class MajorityOptions(NamedTuple):
 
     wait: bool = True
     """Answers leave once a majority gave them; else at once."""
-    noise: tuple[str, ...] = NOISE
-    """Fields of answers that are not compared."""
+    noise: tuple[str, ...] = ()
+    """More fields of answers that are not compared."""
     places: re.Pattern[bytes] | None = None
     """Matches the directories in which copies run: each may name its own in its answers."""
     first_life: bool = False

@@ -27,7 +27,7 @@ from outlive.types import Slot
 log = structlog.get_logger(room="replica")
 
 T = TypeVar("T")
-UNCONFIRMED = "the service may lack some of its snapshot, and no earlier start here is known to suit it"
+UNCONFIRMED = "the state may differ from its snapshot, and no earlier start here is known to suit the service"
 UNCONFIRMED_HINT = (
     "check its data now, unless that is a migration; if the last version's export left something out, run that version"
     " once more (after a deploy, in DATA_DIR/before-N), and then this one with --keep-log"

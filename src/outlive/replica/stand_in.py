@@ -52,7 +52,7 @@ from outlive.types import NO_BASE, Base, Batch, Index, Membership, Outcome, Repl
 from outlive.wire import decode_batch
 
 ALONE = ReplicaId(0)
-INCOMPLETE = f"{MISSING_STATE}, or copies that had parted before"
+INCOMPLETE = f"{MISSING_STATE}, a read that changes state, or copies that had parted before"
 REPLAYS_MAX = 8
 NO_END = f"a second copy of the service fails other requests in each of {REPLAYS_MAX} replays"
 RESTARTED = "the living copy was restarted meanwhile, and has forgotten which requests failed"

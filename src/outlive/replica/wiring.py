@@ -166,7 +166,7 @@ class Copy:
                 self.drill.review = read_back.review
             self.checkpoints.on_taken = self.drill.on_checkpoint
             self.drill.on_parted = lambda parted: majority.disown(
-                parted.last, b"", f"{parted.where} of its state ({parted.cause})", equal_until=parted.equal_until
+                parted.last, b"", f"their state at {parted.where} ({parted.cause})", equal_until=parted.equal_until
             )
         return Trimmer(ordering, store, lambda: applier.point, transfer.live)
 
