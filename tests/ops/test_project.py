@@ -111,8 +111,33 @@ def test_links_stay_within_the_copy_or_become_what_they_lead_to(project: Path) -
         "later": "-> data/later.db",
     }
     assert (found["notes.db"], found["deep/file"]) == ("elsewhere/notes.db", "elsewhere/deep/file")
-    assert found["up/elsewhere/notes.db"] == "elsewhere/notes.db", "and the way back in is not followed"
+    assert found["up/elsewhere/notes.db"] == "-> ../../notes.db"
+    assert not any(name.startswith("up/project") for name in found), "the way back in is not followed"
     assert "nowhere" not in found
+
+
+def test_two_ways_to_one_file_still_lead_to_one(project: Path) -> None:
+    """Else what the service writes by one name is not found by the other."""
+    write(project.parent, "shared/up/photo", "shared/note", "project/releases/1/app.py", "project/releases/data")
+    (project.parent / "current").symlink_to(project)
+    links = {
+        "by-alias": project.parent / "current" / "data",
+        "newest": "releases/1",
+        "beside-newest": "newest/../data",
+        "up": "../shared/up",
+        "data/up": "../../shared/up",
+        "photo": "../shared/up/photo",
+        "../shared/up/note": "../note",
+    }
+    for name, target in links.items():
+        (project / name).symlink_to(target)
+    copied(project)
+    copy = project.parent / "copy"
+    for one, other in [("by-alias", "data"), ("beside-newest", "releases/data"), ("up/photo", "data/up/photo")]:
+        assert (copy / one).samefile(copy / other)
+    assert (copy / "photo").samefile(copy / "up/photo")
+    assert (copy / "up/note").read_text() == "shared/note"
+    assert all((copy / name).resolve().is_relative_to(copy) for name in links if not name.startswith(".."))
 
 
 def test_what_a_run_prints_is_no_part_of_the_service(project: Path) -> None:

@@ -1,6 +1,7 @@
 """The user's project as copies of a service find it: copied when a run begins, and never written to.
 
-    copied      the files below the working directory. A link that leads out of it is replaced by what it leads to
+    copied      the files below the working directory. A link that leads out of it is replaced by what it leads to;
+                a second link to the same leads to that copy
     linked      .venv, venv and node_modules: large, and bound to their path. Copies read the user's own, but for
                 packages of the project itself that are installed there
     left out    .git, __pycache__, Python's caches, what runs keep, files that our own output goes to, sockets and
@@ -82,6 +83,8 @@ class Project:
             raise Misuse(f"every copy of the service gets a copy of the working directory, but not of {root}", way_out)
         self._ours = {_inode(os.fstat(number)) for number in (1, 2)}
         """Files that our own output goes to: `outlive run >run.log` does not make the log a part of the service."""
+        self._first_names: dict[str, Path] = {}
+        """By its real path, where each file and directory was first met."""
         try:
             self._parts = tuple(self._limited(large=large))
         except OSError as error:
@@ -173,6 +176,8 @@ class Project:
                 yield Part(name, source, link)
             elif LEFT_OUT.fullmatch(entry.name) or not (entry.is_dir() or entry.is_file()):
                 continue
+            elif link := self._link_to_first_name(source):
+                yield Part(name, source, link)
             elif entry.is_file():
                 if _inode(entry.stat()) not in self._ours:
                     yield Part(name, source, None)
@@ -223,8 +228,13 @@ class Project:
         if not entry.is_symlink():
             return None
         directory = Path(entry.path).parent
-        target = Path(os.path.normpath(directory / os.readlink(entry.path)))
-        return os.path.relpath(target, directory) if target.is_relative_to(self.root) else None
+        inside = below(os.path.join(directory, os.readlink(entry.path)), str(self.root))
+        return None if inside is None else os.path.relpath(f"{self.root}{inside}", directory)
+
+    def _link_to_first_name(self, source: Path) -> str | None:
+        """Return the way to what is copied in from outside already. A second copy would miss the service's writes."""
+        first = self._first_names.setdefault(os.path.realpath(source), source)
+        return None if first == source else os.path.relpath(first, source.parent)
 
 
 def _is_group(path: Path) -> bool:

@@ -18,6 +18,7 @@ import contextlib
 import errno
 import http.client
 import os
+import re
 import shutil
 import signal
 import stat
@@ -38,6 +39,8 @@ from outlive.replica.processes import MARK, Processes
 PIECE_BYTES = 64 * 1024
 _ABSOLUTE = "OUTLIVE.absolute"
 """Marks a link that has to be absolute again: a relative one leads elsewhere once the service moves it."""
+_FROM_FIRST_UP = re.compile(r"/\.\.(?:/.*)?$", re.DOTALL)
+_LEADING_UPS = re.compile(r"^(?:\.\.?(?:/|$))*")
 _ATTRIBUTE = "OUTLIVE.xattr."
 """Begins the key of an extended attribute in an archive. Name and value are in hex, for they may be any bytes."""
 
@@ -369,8 +372,12 @@ def _target(link: Path, root: Path) -> str:
         raise Misbehaviour(
             f"the state holds a link out of its directory, to {target!r}", "have the service copy the file"
         )
-    inside = below(target, str(root))
-    return target if inside is None else os.path.relpath(f"{root}{inside}", link.parent)
+    # From its first ".." on the path is kept as it is: that may come after a link, which may be changed later.
+    ups = found[0] if (found := _FROM_FIRST_UP.search(target)) else ""
+    inside = below(target.removesuffix(ups), str(root))
+    if inside is None or os.path.normpath(f".{inside}{ups}").partition("/")[0] == "..":
+        inside, ups = below(target, str(root)), ""
+    return target if inside is None else os.path.relpath(f"{root}{inside}", link.parent) + ups
 
 
 def _extract(archive: tarfile.TarFile, root: Path, later: Path) -> None:
@@ -410,8 +417,9 @@ def _make_links(links: Sequence[tarfile.TarInfo], root: Path, later: Path) -> No
             raise Misbehaviour(f"the state holds a link out of its directory, to {link.linkname!r}")
     for link in links:
         if _ABSOLUTE in link.pax_headers:
-            target = Path(os.path.normpath((later / link.name).parent / link.linkname))
-            if not target.is_relative_to(os.path.normpath(later)):
+            rest = _LEADING_UPS.sub("", link.linkname)
+            target = Path(os.path.normpath((later / link.name).parent / link.linkname.removesuffix(rest)), rest)
+            if not Path(os.path.normpath(target)).is_relative_to(os.path.normpath(later)):
                 raise Misbehaviour(f"the state holds a link out of its directory, to {link.linkname!r}")
             (root / link.name).unlink()
             (root / link.name).symlink_to(target)
