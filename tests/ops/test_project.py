@@ -121,7 +121,7 @@ def test_two_ways_to_one_file_still_lead_to_one(project: Path) -> None:
     write(project.parent, "shared/up/photo", "shared/note", "project/releases/1/app.py", "project/releases/data")
     (project.parent / "current").symlink_to(project)
     links = {
-        "by-alias": project.parent / "current" / "data",
+        "by-alias": f"{project.parent}/current/data",
         "newest": "releases/1",
         "beside-newest": "newest/../data",
         "up": "../shared/up",
