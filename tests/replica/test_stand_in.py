@@ -130,6 +130,13 @@ async def test_an_honest_service_passes_after_two_starts(drilled: Drilled) -> No
     assert drilled.process.lives == [[], [b"%d" % number for number in ALL[START:]]]
 
 
+async def test_nothing_is_executed_between_two_snapshots_of_one_index(drilled: Drilled) -> None:
+    """Only an empty slot lies between them, as after a change of leader. The log goes on."""
+    start = drilled.snapshot(START, [1, 2, 3])
+    assert await carry_out(drilled.stand_in(drilled.work), start, start, drilled.log(), {}) == DrillReport("passed")
+    assert drilled.process.lives == [[], []]
+
+
 async def test_a_command_that_is_set_aside_behind_the_end_is_passed_over(drilled: Drilled) -> None:
     """The living copies stood before it while others were ordered, and went on once the log said so."""
 

@@ -54,12 +54,12 @@ class Exemptions:
         """With the status of the failure. If that was this copy's own, the majority may still give another."""
         self._tried_once_more: set[Index] = set()
         self._asked_again: set[Index] = set()
-        self._first_shed: Index = FOR_EVER
+        self._first_503: Index = FOR_EVER
         """The first command that got 503 at most copies, and that this life of the service has looked at."""
 
     def restart(self) -> None:
         """Learn that another life of the service begins."""
-        self._first_shed = FOR_EVER
+        self._first_503 = FOR_EVER
 
     def excuse(self, first: Index, last: Index, *, lost: bool) -> None:
         """Excuse the commands from `first` to `last`."""
@@ -88,16 +88,21 @@ class Exemptions:
     def decide_to_leave_out(self, index: Index, ours: bytes, agreed: bytes) -> bool:
         """Have replays leave out a command that was executed here, if it had failed at most copies; say if they do.
 
-        A failure that is excused is never made good: else some copies would do so, and others not.
+        the agreed failure is                    here it               it is left out
+        no 503, after a 503 that was made good   does anything         not yet, unless it is excused
+        made good                                fails all the same    the second time
+        made good                                succeeds              at once
+        excused                                  has another status    at once: else only some copies would do it
         """
+        made_good = is_made_good(agreed, ours)
         is_excused_failure = surely_failed(agreed) and self._is_excused(index)
-        if agreed == SAID_503 and is_made_good(agreed, ours):
-            self._first_shed = min(self._first_shed, index)
-        elif index > self._first_shed and not is_excused_failure:
+        if made_good and agreed == SAID_503:
+            self._first_503 = min(self._first_503, index)
+        elif index > self._first_503 and not is_excused_failure:
             return False
-        if is_made_good(agreed, ours) and may_have_failed(ours):
+        if made_good and may_have_failed(ours):
             self._leave_out_the_second_time(index, agreed)
-        elif is_made_good(agreed, ours) or (is_excused_failure and not matching_count(agreed, ours)):
+        elif made_good or (is_excused_failure and not matching_count(agreed, ours)):
             self._leave_out(index, agreed)
         return self._left_out.get(index) == status_of(agreed)
 

@@ -247,6 +247,12 @@ class Majority:
 
         Copies that all load would agree on it. Clients would be told of failures that no copy can give again. After a
         power cut at all replicas, even writes would be refused that clients know of.
+
+            it is believed                                    by
+            the service has a ready path, or is `contract`    `believes_503`, from the options and from `Recovery`
+            it got the longest pause before this command      `had_time_to_load`, from `Rebuilds`
+            the ledger has a 503 for the command              the agreement
+            it has answered otherwise, or is not young        `serves`, `_stood_at`; not if the answer may be forgotten
         """
         if self.believes_503 or self.had_time_to_load or self.agreement.said_503(index):
             return False
@@ -351,7 +357,8 @@ class Majority:
         """Have this copy rebuilt, if it may have executed the command at `index`."""
         if self.last_sent() >= index:
             # What this copy says from now on rests on it. What it said before is known, and compared by itself.
-            # So it counts as differing from where it stands; from `index` once the agreement has come that far.
+            # So it counts as differing from where it stands. `Agreement._adopt` lowers that if it has answered `index`.
+            # At index 0 this marks nothing, and need not: `record` refuses an answer to what is set aside.
             self.agreement.disregard(self.agreement.executed)
             self.on_rebuild(Trouble(index, why))
 

@@ -40,7 +40,7 @@ log = structlog.get_logger(room="replica")
 
 State = Literal["starting", "replaying", "ready", "lagging", "down"]
 HANG_HINT = "if that lasts, mend what the service waits for, or give it a timeout and run it with --keep-log"
-SHED_HINT = "that was with 503, so it is left out if this goes on"
+HINT_AFTER_503 = "that was with 503, so it is left out if this goes on"
 READS_HINT = 'a read may have held the service up: look for "a read got no answer" in the log'
 
 
@@ -359,7 +359,7 @@ class Recovery:
         if command is None or index > agreement.agreed:
             return why
         if agreement.said_503(index):
-            hint = SHED_HINT
+            hint = HINT_AFTER_503
         return f"{why} to {request_line(command.head)}, command {index}, which was answered before: {hint}"
 
     def _distrust_index(self) -> None:
@@ -398,10 +398,10 @@ class Recovery:
         For that it has to be alone at the service, which the next replay sees to.
         """
         agreement = self._majority.agreement
-        was_shed = agreement.said_503(first)
-        if first < last or was_shed:
+        said_503 = agreement.said_503(first)
+        if first < last or said_503:
             self._applier.alone_until = max(self._applier.alone_until, last)
-        if first == last and was_shed and alone:
+        if first == last and said_503 and alone:
             agreement.exemptions.note_no_answer(first)
             self._blame_request()
 

@@ -254,7 +254,8 @@ class StandIn:
         majority.agreement.exemptions.skipped = left_out
         applier = Applier(past, lane, majority, options.pipeline, facts.membership)
         end = last.index
-        # There it stands still, for good.
+        # It stands still on coming to a stop, and is held if it starts at the end. `until` is the inquest's to set.
+        applier.holds = int(facts.base.index == end)
         applier.due = lambda before, after: any(before.commands < stop <= after.commands for stop in (*restarts, end))
         applier.on_quiet = lambda stretch: None
         failures: dict[Index, Outcome] = {}
@@ -404,6 +405,7 @@ async def _like_living(
         a command failed here, and not there      try again: only a failure that comes twice in a row is believed
         a command failed there, and not here      after that: leave it out, if the state `differs`
         it got 503 there, and another 5xx here    the same
+        it got 503 there, and no answer here      the stand-in does not get there, and the drill fails
 
     What got 503 goes first: another command may have failed for want of it, after it had changed something.
     A living copy is rebuilt in the same cases. Otherwise one locked file would stop all writes. A stand-in is no voter
