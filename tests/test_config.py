@@ -265,6 +265,14 @@ def test_a_protocol_is_chosen_by_name() -> None:
         load_run({"consensus": "zab"})
 
 
+@pytest.mark.parametrize("path", ["/items/:id", "/items/{id}/views", "/items/<int:id>"])
+def test_a_route_in_a_frameworks_own_words_warns(path: str) -> None:
+    """It matches nothing, and the reads that it was meant to order would part the copies."""
+    (warning,) = load_run({"routes": [{"path": path, "mode": "ordered"}]}).warnings
+    assert path in warning
+    assert not load_run({"routes": [{"path": "/items/*:publish", "mode": "ordered"}]}).warnings
+
+
 @pytest.mark.parametrize(("count", "warned"), [(1, False), (2, True), (3, False), (4, True)])
 def test_even_voters_warn(count: int, warned: bool) -> None:
     assert bool(voters_warning(count)) == warned

@@ -343,7 +343,7 @@ def load_run(flags: Mapping[str, object], file: Path | None = None) -> Settings:
     run = msgspec.convert(nested(found), RunConfig)
     refuse(_snapshot_contradictions(run.state, run.snapshot, found["snapshot.driver"].origin))
     refuse([] if run.files else _ordered_ready(run.ready, run.routes, found["ready"].origin))
-    return Settings(run, found, (*warnings, *voters_warning(run.replicas)))
+    return Settings(run, found, (*warnings, *voters_warning(run.replicas), *_route_warnings(run.routes)))
 
 
 def load_sidecar(file: Path) -> SidecarConfig:
@@ -366,6 +366,12 @@ def route_policy(routes: Iterable[RouteConfig]) -> policy.RoutePolicy:
     """Return what decides how each request is served."""
     each = (policy.Route(one.path, policy.Mode(one.mode), tuple(one.methods), one.key_required) for one in routes)
     return policy.RoutePolicy([*each])
+
+
+def _route_warnings(routes: Iterable[RouteConfig]) -> list[str]:
+    """A parameter as a framework writes it is taken literally, and so matches nothing."""
+    named = (route.path for route in routes if re.search(r"/[:{<]\w", route.path))
+    return [f"{path} is a glob, and has no parameters - routes - write * for a segment" for path in named]
 
 
 def voters_warning(count: int) -> tuple[str, ...]:

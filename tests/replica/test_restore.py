@@ -109,6 +109,24 @@ async def test_a_snapshot_found_to_be_no_good_is_left_by_whoever_has_begun_with_
     assert copy.keeper.bodies() == bodies(1, 15)
 
 
+async def test_a_snapshot_that_is_dropped_while_the_service_starts_has_failed_no_restore(copy: Copy) -> None:
+    """That would have the next deploy refused."""
+    copy.run()
+    copy.deliver(*range(1, 16))
+    await copy.has_snapshot(10)
+    await copy.ready(15)
+    start = copy.keeper.start
+
+    async def learn() -> None:
+        copy.store.drop(1, 15)
+        await start()
+
+    copy.keeper.start = learn  # type: ignore[method-assign]
+    await copy.process.kill()
+    await until(lambda: len(copy.process.lives) == 3)
+    assert not copy.restorer.failure
+
+
 async def test_a_restarted_sidecar_goes_on_from_its_snapshot(copy: Copy, tmp_path: Path) -> None:
     """With the table of sessions: what was answered before is not executed again."""
     copy.run()

@@ -258,7 +258,18 @@ async def test_a_copy_that_began_with_an_answered_command_undoes_it_as_the_other
     three.views[THREE].rulings.on_snapshots_invalid = lambda first, last: dropped.append((first, last))
     three.views[ONE].rulings.tell(SetAside(1, has_retrial=True))
     await until(lambda: all(three.troubles.values()))
-    assert dropped == [(1, len(three.log))]
+    assert dropped == [(1, len(three.log) - 1)], "a snapshot at the note itself is taken after the rebuild"
+
+
+async def test_a_snapshot_at_the_note_that_has_writes_go_on_is_kept(three: Three) -> None:
+    """It is the last one of a run that is stopped right after a drop, and each start reads that note again."""
+    dropped: list[Index] = []
+    three.views[ONE].on_drop_unproven = lambda first, last: dropped.append(last)
+    three.views[TWO].disown(1, b"POST /", "body")
+    await until(lambda: three.views[ONE].rulings.halting)
+    three.views[ONE].rulings.tell(Resume(1))
+    await until(lambda: dropped)
+    assert dropped == [len(three.log) - 1]
 
 
 async def test_one_sick_copy_stops_no_writes_and_a_second_one_does(three: Three) -> None:
@@ -300,6 +311,13 @@ async def test_a_letter_keeps_its_time_when_a_second_copy_fails_at_the_command(t
     rulings.remember(2, Unrepeatable(TWO, 1, b"POST /", "body"), sessions, 1000)
     rulings.remember(3, Unrepeatable(THREE, 1, b"POST /", "body"), sessions, 9000)
     assert sessions.letters[1].time_ms == 1000
+
+
+async def test_a_letter_has_the_time_of_its_request(three: Three) -> None:
+    """Not that of the replay which found the difference."""
+    sessions = SessionTable()
+    three.views[ONE].rulings.remember(2, Unrepeatable(TWO, 1, b"POST /", "body", time_ms=500), sessions, 1000)
+    assert sessions.letters[1].time_ms == 500
 
 
 async def test_when_the_only_one_who_could_decide_is_away_an_operator_may(three: Three) -> None:

@@ -199,7 +199,7 @@ class Sidecar:
             "consensus": config.consensus,
             "writable": self.ordering.writable,
             "unreached": self._unreached(),
-            "progress": self._progress.line,
+            "progress": self._progress.line if self._way.work() else "",  # it may have ended since the last sample
             "storage": config.storage,
             "client_url": f"http://{config.client}",
             "admin_url": f"http://{config.admin}",

@@ -83,6 +83,8 @@ class Trouble(NamedTuple):
     """The command succeeded, and has another status now, or is another redirect."""
     parts: dict[str, bytes] = {}  # noqa: RUF012 - nobody changes it
     """Short hashes of the answer's parts."""
+    time_ms: int = 0
+    """Of the request."""
 
 
 SET_ASIDE = "a command that was executed here is set aside"
@@ -295,7 +297,7 @@ class Majority:
             return
         answered = self.answered(index)
         command = None if answered is None or not answered.command.method else answered.command
-        request, body = (b"", b"") if command is None else (command.head, command.body)
+        request, body, time_ms = (b"", b"", 0) if command is None else (command.head, command.body, command.time_ms)
         parts = {} if answered is None or command is None else self.digest_of.parts(answered.outcome)
         counts = index <= self.agreement.agreed  # else it is only its own earlier answer that it can't give again
         # What is left out in the end is no reason to give up.
@@ -304,7 +306,7 @@ class Majority:
         transient = may_be_transient(agreed, ours)
         # The old statuses after a request that an operator took back are gone, so any difference may be a loss.
         undone = is_undone(agreed, ours, parts) or self.rulings.is_operator_set_aside(index)
-        self.on_rebuild(Trouble(index, why, transient, counts, request, body, undone, parts))
+        self.on_rebuild(Trouble(index, why, transient, counts, request, body, undone, parts, time_ms))
 
     def disown(
         self,
@@ -313,6 +315,7 @@ class Majority:
         differing: str,
         *,
         body: bytes = b"",
+        time_ms: int = 0,
         undone: bool = False,
         equal_until: Index = FOR_EVER,
     ) -> None:
@@ -321,7 +324,9 @@ class Majority:
             equal_until, differing = retrial.first - 1, IN_A_REPLAY
             if (changed := retrial.changed) is not None:
                 request, body, differing = changed.command.head, changed.command.body, changed.part
-        self.rulings.disown(Unrepeatable(self._me, index, request, differing, undone, equal_until, body))
+                time_ms = changed.command.time_ms
+        note = Unrepeatable(self._me, index, request, differing, undone, equal_until, body, time_ms=time_ms)
+        self.rulings.disown(note)
 
     def mark_sound_until(self, last: Index) -> None:
         """Take note that the service holds the commands up to `last`, and nothing else."""

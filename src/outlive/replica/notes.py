@@ -62,6 +62,8 @@ class Unrepeatable(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """Of the request."""
     again: bool = False
     """Its sender knew that the command's letter had been dropped. Otherwise such a note is late, and is ignored."""
+    time_ms: int = 0
+    """Of the request; 0 if no single one is to blame."""
 
     @property
     def since(self) -> Index:

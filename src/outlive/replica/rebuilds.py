@@ -68,7 +68,9 @@ class Rebuilds:
         """Tell all replicas, and return what differs."""
         differing = _moving_part(self._last, trouble) or trouble.why
         log.error("this copy can't be kept the same", index=trouble.at, differing=differing)
-        self._majority.disown(trouble.at, trouble.request, differing, body=trouble.body, undone=trouble.undone)
+        self._majority.disown(
+            trouble.at, trouble.request, differing, body=trouble.body, time_ms=trouble.time_ms, undone=trouble.undone
+        )
         self.pause, self._in_a_row = limits.BACKOFF_SECONDS_MAX, 0
         return differing
 

@@ -120,6 +120,8 @@ class Restorer:
         """Put the service's state in its place. Raises RestoreFailed."""
         if snapshot.manifest.driver != self._driver.name:
             raise RestoreFailed(f"the snapshot was taken by driver {snapshot.manifest.driver!r}: set that one")
+        if not snapshot.path.exists():
+            raise RestoreFailed(f"snapshot {snapshot.index} was put aside meanwhile, so an earlier start is tried")
         self.tried[snapshot.hash] += 1
         if self.tried[snapshot.hash] > limits.RESTORES_MAX:
             del self.tried[snapshot.hash]

@@ -171,7 +171,7 @@ class Rulings:
         elif isinstance(note, Unrepeatable) and (note.again or note.index not in sessions.dealt_with):
             sessions.dealt_with.pop(note.index, None)
             earlier = sessions.letters.get(note.index)  # each copy that fails at the command sends a note
-            sessions.keep(self._letter_of(at, note, time_ms if earlier is None else earlier.time_ms))
+            sessions.keep(self._letter_of(at, note, (note.time_ms or time_ms) if earlier is None else earlier.time_ms))
             if note.undone:  # whether writes stop depends on these, and all copies must decide that alike
                 sessions.undone[note.replica] = note.index
             else:  # the rest only excuses answers, and a copy that starts from here does not give those again
@@ -361,7 +361,7 @@ class Rulings:
     def _set_aside_by_operator(self, at: Index, index: Index) -> None:
         """Set a command aside by an operator's word. What followed may rest on it, so that is answered anew."""
         if self.of(index) is None and index not in {*self._before.letters, *self._before.dealt_with}:
-            self.on_snapshots_invalid(index, at)  # if it was answered, snapshots since then hold it
+            self.on_snapshots_invalid(index, at - 1)  # if it was answered, snapshots since then hold it
             if index <= self._ahead.trimmed:
                 log.error("a command can't be undone here: the log begins after it", index=index, hint=REPLACE)
             self._set_aside(Ruling(index, "operator"))
@@ -410,7 +410,7 @@ class Rulings:
             self.on_excused(since, at - 1, lost)
             if self.halts.in_force is None:
                 self.retrials[at] = Retrial(since, at, self._agreement.executed)
-                self.on_retrial(since, at)
+                self.on_retrial(since, at - 1)
 
     def _judge(self, index: Index) -> None:
         """Set a command aside if no answer to it can have had a majority, whenever that was counted."""
