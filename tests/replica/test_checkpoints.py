@@ -260,6 +260,17 @@ async def test_a_state_that_may_be_anothers_is_thrown_away(gated: Copy, gate: Ga
     await gated.ready(11)
 
 
+async def test_a_rebuild_meanwhile_is_no_failure_of_the_checkpoint(gated: Copy, gate: Gate) -> None:
+    gate.fails = Misbehaviour("GET /snapshot of the service fails")
+    gated.run()
+    gated.deliver(*range(1, 11))
+    await until(gate.entered.is_set)
+    gated.applier.majority.agreement.disregard(10)
+    gate.open.set()
+    await until(lambda: not gated.checkpoints.under_way)
+    assert not gated.checkpoints.statistics().failed
+
+
 async def test_one_that_comes_due_before_the_last_is_finished_is_left_out(
     copy: Copy, monkeypatch: pytest.MonkeyPatch
 ) -> None:

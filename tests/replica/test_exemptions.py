@@ -6,7 +6,7 @@ import pytest
 from tests.replica.three import digest_of
 
 from outlive.replica.answers import DIGEST_BYTES, matching_count
-from outlive.replica.exemptions import Exemptions
+from outlive.replica.exemptions import LEFT_OUT_SINGLY, Exemptions
 from outlive.types import Outcome
 
 
@@ -50,7 +50,19 @@ def test_two_accidents_do_not_add_up_if_the_503_was_given_again_in_between() -> 
     for _ in range(2):
         exemptions.note_no_answer(1)
         assert not exemptions.left_out(1, answer(503))
-        exemptions.note_503(1)
+        exemptions.note_same_answer(1)
+
+
+def test_the_first_failures_have_a_replay_each_and_the_rest_share_one() -> None:
+    """Or a database that was locked for hundreds of requests would cost as many rebuilds."""
+    exemptions, failed, counts = Exemptions(), range(1, 100), list[int]()
+    while len(counts) <= LEFT_OUT_SINGLY:
+        exemptions.restart(0)
+        executed = [index for index in failed if not exemptions.left_out(index, answer(500))]
+        counts.append(sum(exemptions.decide_to_leave_out(index, answer(200), answer(500)) for index in executed))
+    assert counts == [*LEFT_OUT_SINGLY * [1], len(failed) - LEFT_OUT_SINGLY]
+    exemptions.restart(100)
+    assert [exemptions.decide_to_leave_out(index, answer(200), answer(500)) for index in (101, 102)] == [True, False]
 
 
 def test_a_copy_is_asked_again_once_unless_the_command_is_excused() -> None:

@@ -194,13 +194,14 @@ async def test_streams_do_not_keep_a_hanging_command_that_got_503_from_being_lef
         await copy.close()
 
 
-async def test_a_failure_that_came_of_a_503_before_it_is_not_left_out_with_that(copy: Copy) -> None:
+@pytest.mark.parametrize("busy", [500, 503])
+async def test_a_failure_that_came_of_one_before_it_is_not_left_out_with_that(copy: Copy, busy: int) -> None:
     """The third changes something, and fails for want of the second. It has to do so again."""
 
     async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
         is_busy = request.body == b"2" and len(copy.process.lives) == 1
         lacks = request.body == b"3" and (len(copy.process.lives) == 1 or b"2" not in copy.tiny.bodies())
-        writer.write(http(b"", 503 if is_busy else 500 if lacks else 200))
+        writer.write(http(b"", busy if is_busy else 500 if lacks else 200))
 
     copy.tiny.answer = answer
     copy.deliver(1, 2, 3, 4)
@@ -209,6 +210,24 @@ async def test_a_failure_that_came_of_a_503_before_it_is_not_left_out_with_that(
     await copy.process.kill()
     await until(lambda: len(copy.process.lives) > 2 and copy.recovery.ready)
     assert copy.tiny.bodies() == [b"1", b"3", b"4"]
+
+
+async def test_two_accidents_at_a_command_that_got_500_do_not_add_up(copy: Copy) -> None:
+    """It changes something before it fails, and did so again in between."""
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        failure = 409 if len(copy.process.lives) in (2, 4) else 500
+        writer.write(http(b"", failure if request.body == b"2" else 200))
+
+    copy.tiny.answer = answer
+    copy.deliver(1, 2, 3)
+    copy.run()
+    await copy.ready(3)
+    for life in (3, 5):
+        await copy.process.kill()
+        await begins(copy, life)
+        await copy.ready(3)
+    assert copy.tiny.bodies() == [b"1", b"2", b"3"]
 
 
 async def test_in_a_pipeline_only_the_command_that_hangs_is_left_out() -> None:

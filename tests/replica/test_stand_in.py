@@ -182,7 +182,8 @@ async def test_what_living_copies_were_too_busy_for_is_left_out_also_if_it_fails
     assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
 
 
-async def test_a_failure_that_came_of_a_503_before_it_is_not_left_out_with_that(drilled: Drilled) -> None:
+@pytest.mark.parametrize("busy", [500, 503])
+async def test_a_failure_that_came_of_one_before_it_is_not_left_out_with_that(drilled: Drilled, busy: int) -> None:
     async def need_10_at_11(request: Request, writer: asyncio.StreamWriter) -> None:
         if request.body == b"11" and 10 not in drilled.service.notes:
             drilled.service.notes.append(11)
@@ -190,7 +191,7 @@ async def test_a_failure_that_came_of_a_503_before_it_is_not_left_out_with_that(
         else:
             await drilled.service.serve(request, writer)
 
-    drilled.service.answer, drilled.errors = need_10_at_11, {10: 503, 11: 500}
+    drilled.service.answer, drilled.errors = need_10_at_11, {10: busy, 11: 500}
     assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
 
 

@@ -184,7 +184,7 @@ class Agreement:
     def restart(self, index: Index) -> None:
         """The service stands at `index`, as a snapshot has it, and executes again what comes after."""
         self.executed, self._differs_at, self._scanning = index, 0, None
-        self.exemptions.restart()
+        self.exemptions.restart(index)
         if index > self.agreed:
             self._skip(index)  # no snapshot is kept before a majority stands behind it
         self._step()
@@ -218,6 +218,8 @@ class Agreement:
             self._flush_soon(more=more)
         elif not matching_count(digest, self._ledger.get(index)) or self._has_to_retry(index, digest):
             self._found_wrong(WrongAnswer(index, digest, self._ledger.get(index)))
+        else:
+            self.exemptions.note_same_answer(index)
 
     def _has_to_retry(self, index: Index, digest: bytes) -> bool:
         """Say whether this is the first 5xx here at a command whose answer most copies have forgotten.

@@ -230,7 +230,15 @@ class Applier:
             self.advance()
 
     def advance(self) -> None:
-        """Apply what there is, as far as the service may have it and readers do not hold it."""
+        """Apply what there is, as far as the service may have it.
+
+        it waits for       since                                  until
+        `holds`            a `contract` read, a last checkpoint   the read is answered; the next start
+        `until`            the inquest has the service rest       the inquest goes on
+        `_quiet`           a checkpoint is due                    `resume`
+        `_troubled`        a call has failed                      `settle`, or a rebuild
+        `rulings.admit`    the command is a suspect               its turn here, or a ruling
+        """
         while self.running and not (self._troubled or self._quiet) and len(self._sent) < self._depth:
             if not self._todo and not self._refill():
                 return

@@ -153,6 +153,8 @@ class Checkpoints:
         try:
             snapshot = await self._written(facts, stretch)
         except (OutliveError, OSError) as error:
+            if self._agreement.differs:
+                return  # we have ended the service ourselves, to rebuild it
             self._failed += 1
             self._why_failed = str(error)
             log.warning("checkpoint failed", index=facts.base.index, why=str(error))

@@ -15,7 +15,12 @@
 
 An agreed 503 says that the service did not look at the request, so a replay may meet it for the first time. If it
 succeeds there, it is left out at once. If it fails otherwise, hangs or ends the service, it is left out the second time
-in a row. Other failures after it are judged by the next replay, since they may have come of its absence.
+in a row.
+
+One failure may come of another. Say `create` fails for a moment, and `pay` then changes something and fails for want of
+it. In a replay both succeed, but only `create` must be left out. So what follows the first such command is judged by
+the next replay. That costs a rebuild each, so after LEFT_OUT_SINGLY of them the rest are left out together. A 503 has
+changed nothing, and never has to wait.
 
 Nothing here is on disk. What is excused stands in the log, and the rest is found again by a replay.
 """
@@ -40,6 +45,7 @@ from outlive.types import Index
 log = structlog.get_logger(room="replica")
 
 LEFT_OUT = "a command that failed at most copies is left out here: what it changed before it failed is missing"
+LEFT_OUT_SINGLY = 3
 FAILS_AGAIN = "a request fails here, and the other copies have forgotten whether it succeeded there"
 
 
@@ -54,12 +60,14 @@ class Exemptions:
         """With the status of the failure. If that was this copy's own, the majority may still give another."""
         self._tried_once_more: set[Index] = set()
         self._asked_again: set[Index] = set()
-        self._first_503: Index = FOR_EVER
-        """The first command that got 503 at most copies, and that this life of the service has looked at."""
+        self.restart(0)
 
-    def restart(self) -> None:
-        """Learn that another life of the service begins."""
-        self._first_503 = FOR_EVER
+    def restart(self, index: Index) -> None:
+        """Learn that another life of the service begins, at `index`."""
+        self._judged_until: Index = FOR_EVER
+        """Failures after this command are judged by the next life."""
+        judged = sum(at > index and status != status_of(SAID_503) for at, status in self._left_out.items())
+        self._goes_singly = judged < LEFT_OUT_SINGLY
 
     def excuse(self, first: Index, last: Index, *, lost: bool) -> None:
         """Excuse the commands from `first` to `last`."""
@@ -88,19 +96,22 @@ class Exemptions:
     def decide_to_leave_out(self, index: Index, ours: bytes, agreed: bytes) -> bool:
         """Have replays leave out a command that was executed here, if it had failed at most copies; say if they do.
 
-        the agreed failure is                    here it               it is left out
-        no 503, after a 503 that was made good   does anything         not yet, unless it is excused
-        made good                                fails all the same    the second time
-        made good                                succeeds              at once
-        excused                                  has another status    at once: else only some copies would do it
+        the agreed failure is           here it               it is left out
+        given again                     fails alike           no, and an earlier accident is forgotten
+        no 503, and for the next life   does anything         not yet, unless it is excused
+        made good                       fails all the same    the second time in a row
+        made good                       succeeds              at once
+        excused                         has another status    at once: else only some copies would do it
         """
         made_good = is_made_good(agreed, ours)
         is_excused_failure = surely_failed(agreed) and self._is_excused(index)
-        if made_good and agreed == SAID_503:
-            self._first_503 = min(self._first_503, index)
-        elif index > self._first_503 and not is_excused_failure:
+        if made_good and (agreed == SAID_503 or self._goes_singly):
+            self._judged_until = min(self._judged_until, index)
+        if ours == agreed:
+            self.note_same_answer(index)
+        elif index > self._judged_until and not (agreed == SAID_503 or is_excused_failure):
             return False
-        if made_good and may_have_failed(ours):
+        elif made_good and may_have_failed(ours):
             self._leave_out_the_second_time(index, agreed)
         elif made_good or (is_excused_failure and not matching_count(agreed, ours)):
             self._leave_out(index, agreed)
@@ -120,8 +131,8 @@ class Exemptions:
         self._left_out[index] = status_of(agreed)
         log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
 
-    def note_503(self, index: Index) -> None:
-        """Learn that this copy has answered a command with 503. What kept it from that before was an accident."""
+    def note_same_answer(self, index: Index) -> None:
+        """Learn that this copy has given the agreed answer again. What kept it from that before was an accident."""
         self._tried_once_more.discard(index)
 
     def decide_to_ask_again(self, index: Index) -> bool:

@@ -219,8 +219,6 @@ class Majority:
             what = f"command {index} ({request_line(command.head)}) has status {outcome.status} now"
             self._maybe_lost.append((index, what))
             log.warning("a request that fails now may have succeeded before", what=what)
-        if answer == SAID_503:
-            self.agreement.exemptions.note_503(index)
         self.agreement.record(index, answer, more=more)
         if index == self._marked_at == self.wrong.at and answer != UNKNOWN and not self.agreement.differs:
             self.mark_sound_until(index)  # no later command is at the service: `contract` allows no pipeline
@@ -250,11 +248,11 @@ class Majority:
         Copies that all load would agree on it. Clients would be told of failures that no copy can give again. After a
         power cut at all replicas, even writes would be refused that clients know of.
 
-            it is believed                                    by
+            it is not loading if                              as told by
             the service has a ready path, or is `contract`    `believes_503`, from the options and from `Recovery`
             it got the longest pause before this command      `had_time_to_load`, from `Rebuilds`
             the ledger has a 503 for the command              the agreement
-            it has answered otherwise, or is not young        `serves`, `_stood_at`; not if the answer may be forgotten
+            it has served a command, or is not young          `serves`, `_stood_at`; not if the answer may be forgotten
         """
         if self.believes_503 or self.had_time_to_load or self.agreement.said_503(index):
             return False

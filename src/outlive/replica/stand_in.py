@@ -37,6 +37,7 @@ from outlive.replica.answers import AnswerDigest, makes_good, without_fields
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applied, Applier
 from outlive.replica.difference import Difference, first_difference
 from outlive.replica.drivers import StateDriver
+from outlive.replica.exemptions import LEFT_OUT_SINGLY
 from outlive.replica.letters import request_line
 from outlive.replica.majority import Majority
 from outlive.replica.options import CopyOptions
@@ -53,7 +54,7 @@ from outlive.wire import decode_batch
 
 ALONE = ReplicaId(0)
 INCOMPLETE = f"{MISSING_STATE}, a read that changes state, or copies that had parted before"
-REPLAYS_MAX = 8
+REPLAYS_MAX = 8 + LEFT_OUT_SINGLY
 NO_END = f"a second copy of the service fails other requests in each of {REPLAYS_MAX} replays"
 RESTARTED = "the living copy was restarted meanwhile, and has forgotten which requests failed"
 INDEX_NOT_STORED = "the last command did not store its index, and a read may have raised the living copy's index"
@@ -407,7 +408,6 @@ async def _like_living(
         it got 503 there, and another 5xx here    the same
         it got 503 there, and no answer here      the stand-in does not get there, and the drill fails
 
-    What got 503 goes first: another command may have failed for want of it, after it had changed something.
     A living copy is rebuilt in the same cases. Otherwise one locked file would stop all writes. A stand-in is no voter
     and agrees on no answer, so its own `Majority` does none of this.
     Raises Misbehaviour if there is no end of that.
@@ -421,8 +421,14 @@ async def _like_living(
         made_good = {at for at in living if makes_good(_status(living, at), _status(replay.outcomes, at))} - left_out
         if not (made_good and differs(replay.state)):
             return replay
-        left_out |= {at for at in made_good if _status(living, at) == 503} or made_good
+        left_out |= _next_left_out(made_good, left_out, living)
     raise Misbehaviour(NO_END)
+
+
+def _next_left_out(made_good: set[Index], left_out: frozenset[Index], living: Mapping[Index, Outcome]) -> set[Index]:
+    """One failure may have come of another. So go as `exemptions` does: all 503s, a few singly, and then the rest."""
+    goes_singly = sum(_status(living, at) != 503 for at in left_out) < LEFT_OUT_SINGLY
+    return {at for at in made_good if _status(living, at) == 503} or ({min(made_good)} if goes_singly else made_good)
 
 
 async def _wrong_write(
