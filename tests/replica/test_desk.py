@@ -28,7 +28,7 @@ from outlive import limits
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applier
 from outlive.replica.desk import KEY_IN_FLIGHT, NOT_READY, OVERLOADED, AnswerDesk
-from outlive.replica.letters import letter
+from outlive.replica.letters import OLD_HALT, letter, refusal_for
 from outlive.replica.reads import Reads
 from outlive.replica.sessions import KEY_REUSED, SessionTable
 from outlive.replica.tunnels import Tunnels, Upgrade
@@ -253,6 +253,16 @@ async def test_an_executed_key_is_not_told_to_come_again_while_writes_are_refuse
     copy.applier.sessions.keep(letter(4, command(4), "differs", "body"))
     replies = [await answer(copy.submit(key=key)) for key in (b"forgotten", b"new")]
     assert [*map(code, replies)] == ["dedup_window_expired", "not_deterministic"]
+
+
+async def test_a_key_that_was_refused_during_a_halt_is_told_when_that_is_over(copy: Copy) -> None:
+    halt, sessions = letter(1, command(1), "differs", "body"), copy.applier.sessions
+    await answer(copy.submit(key=b"k"))
+    sessions.store(1, copy.proposed()[0], refusal_for(halt))
+    sessions.keep(halt)
+    assert (await answer(copy.submit(key=b"k"))).outcome == refusal_for(halt)
+    sessions.drop(1)
+    assert (await answer(copy.submit(key=b"k"))).outcome == OLD_HALT
 
 
 async def test_a_key_used_for_another_request_elsewhere_at_the_same_time_is_refused_in_turn(copy: Copy) -> None:

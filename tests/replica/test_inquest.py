@@ -271,3 +271,19 @@ async def test_a_read_that_hangs_the_service_is_named(copy: Copy, monkeypatch: p
         reads.take(Read(call(method=b"GET"), ReadMode.STALE, 0, math.inf, lambda reply: None))
         await until(lambda: READS_HINT in copy.recovery.why_rebuilt)
     assert [one["request"] for one in logs if one["event"] == "a read got no answer"] == ["GET /"]
+
+
+async def test_a_read_that_ends_the_service_is_named(copy: Copy) -> None:
+    reads = Reads(copy.ordering, copy.applier, copy.pool, copy.pool, exclusive=False)
+    copy.run()
+    await copy.ready(0)
+
+    async def end(request: Request, writer: asyncio.StreamWriter) -> None:
+        end_later(copy, 0)
+        await hang(request, writer)
+
+    copy.tiny.answer = end
+    with capture_logs() as logs:
+        reads.take(Read(call(method=b"GET"), ReadMode.STALE, 0, math.inf, lambda reply: None))
+        await begins(copy, 2)
+    assert [one["request"] for one in logs if one["event"] == "a read got no answer"] == ["GET /"]

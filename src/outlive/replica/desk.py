@@ -22,7 +22,7 @@ from outlive.ordering import Ordering
 from outlive.protocols.problems import problem
 from outlive.replica.admission import Admission
 from outlive.replica.apply import Applied, Applier
-from outlive.replica.letters import refusal_for
+from outlive.replica.letters import OLD_HALT, is_halt, refusal_for
 from outlive.replica.reads import Read, Reads
 from outlive.replica.sessions import KEY_REUSED, WINDOW_EXPIRED
 from outlive.replica.tunnels import Tunnels, Upgrade
@@ -342,7 +342,8 @@ class AnswerDesk:
         if session.fingerprint != fingerprint:
             return Reply(KEY_REUSED, session.index, request_id)
         self._replayed += 1
-        return Reply(session.outcome, session.index, request_id, replayed=True)
+        is_over = is_halt(session.outcome) and self._applier.sessions.halt is None
+        return Reply(OLD_HALT if is_over else session.outcome, session.index, request_id, replayed=True)
 
     # --- towards the order -------------------------------------------------------------------------------------------
 

@@ -68,6 +68,14 @@ def letter(index: Index, command: Command, cause: Cause, differing: str = "") ->
     return Letter(index, cause, differing, command.time_ms, command.method, command.head, command.body)
 
 
+OLD_HALT = problem(
+    503,
+    "not_deterministic",
+    "This is an old answer: the key was refused while the copies differed. Writes go on again",
+    "the request was not executed; send it under a new key",
+)
+
+
 def is_halt(outcome: Outcome) -> bool:
     """Say whether this is what `refusal_for` returns while all writes are refused."""
     return outcome.status == 503 and b'"not_deterministic"' in outcome.body
@@ -83,7 +91,7 @@ def refusal_for(letter: Letter) -> Outcome:
     hint = (
         f"{causes}if the service was changed, go back to the old version, else mend it or ignore the field; writes are"
         f" refused until you then run `outlive deadletter drop {letter.index}`; this attempt was not executed: send it"
-        " again after the drop; with `Idempotency-Replayed: true` this is an old answer, and you need a new key"
+        " again after the drop"
     )
     title = letter.why
     while True:  # a longer refusal would be stored without its body, and a retry would not get its code

@@ -70,7 +70,7 @@ READ_LOST = problem(
     503,
     "not_ready",
     "The service behind this replica gave no answer that may be passed on",
-    "try again, or ask another replica; a read changes nothing, but this one may have reached the service",
+    "it has ended, hung up, or is being rebuilt; try again, or ask another replica, unless this read is what ends it",
     retryable=True,
     retry_after=1,
 )
@@ -140,6 +140,7 @@ class Reads:
         self._passes = passes
         applier.majority.rulings.is_reading = lambda: pool.busy
         self._exclusive = exclusive
+        self._named = "", 0
         self._loop = asyncio.get_running_loop()
         self._open: dict[Read, None] = {}
         """In the order of their coming, in which they are also given up."""
@@ -259,8 +260,8 @@ class Reads:
         read.index = max(read.index, self._applier.last_sent)  # the service may have shown what it is just doing
         self._applier.holds -= self._exclusive
         is_silent = isinstance(answer, CallFailed) and answer.fate is Fate.SILENT
-        if is_silent:  # it may have hung the service, and nothing else would name it
-            log.warning("a read got no answer", request=request_line(read.call.head))
+        if isinstance(answer, CallFailed) and answer.fate not in (Fate.NOT_SENT, Fate.ENDLESS):
+            self._name(read, answer.why)
         if self._exclusive:
             if isinstance(answer, CallFailed) and is_silent and read.stretch == self._applier.stretch:
                 self._applier.stop()  # the service has to end, or it may yet store this read's index after a write's
@@ -270,6 +271,13 @@ class Reads:
         if quick and isinstance(answer, Outcome) and answer.status == 200:
             self.on_read(read.call)
         self._conclude(read, answer)
+
+    def _name(self, read: Read, why: str) -> None:
+        """Log a read that may have hung or ended the service, as nothing else would. Its repetitions are left out."""
+        named = request_line(read.call.head), read.stretch
+        if named != self._named:
+            self._named = named
+            log.warning("a read got no answer", request=named[0], why=why)
 
     def _pass(self, read: Read) -> None:
         read.index = self._applier.applied
