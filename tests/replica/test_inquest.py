@@ -121,6 +121,22 @@ async def test_a_service_that_ends_by_itself_after_each_start_has_no_command_bla
         assert copy.majority.rulings.fatal is None
 
 
+async def test_a_service_that_ends_while_it_rests_is_sent_nothing_more(copy: Copy) -> None:
+    """The next command would count as interrupted, though the service never got it."""
+    copy.deliver(1)
+    copy.run()
+    for life in (1, 2, 3):
+        await begins(copy, life)
+        await until(lambda: copy.applier.applied == 1 and copy.applier.running)
+        await copy.process.kill()
+    await until(lambda: len(copy.process.lives) == 4 and copy.applier.running)
+    executions = copy.applier.executions
+    await copy.process.kill()
+    await begins(copy, 5)
+    await copy.ready(1)
+    assert copy.applier.executions == executions + 1
+
+
 async def test_a_service_that_ends_after_so_many_requests_has_no_command_blamed(copy: Copy) -> None:
     """As gunicorn's workers do with --max-requests."""
 

@@ -88,6 +88,28 @@ async def test_requests_that_end_the_service_are_not_blamed_on_its_snapshot(
     assert copy.process.backoff_resets == len(kills), "nor does each cost a longer pause than the one before"
 
 
+async def test_rebuilds_that_leave_failures_out_are_not_blamed_on_the_snapshot(tmp_path: Path) -> None:
+    """Each got 500 for a moment, and is refused in a replay. That takes more rebuilds than a snapshot may have."""
+    copy = Copy(1, tmp_path, Mesh(), depth=1)
+
+    async def fail(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body in bodies(12, 15):
+            writer.write(http(b"", 500 if len(copy.process.lives) == 1 else 404))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer = fail
+    copy.run()
+    copy.deliver(*range(1, 17))
+    await copy.has_snapshot(10)
+    await copy.ready(16)
+    await copy.process.kill()
+    await until(lambda: len(copy.process.lives) > limits.RESTORES_MAX and copy.recovery.ready)
+    await copy.close()
+    assert copy.keeper.bodies() == [b"11", b"16"]
+    assert copy.process.backoff_resets == len(copy.process.lives) - 2
+
+
 async def test_a_snapshot_found_to_be_no_good_is_left_by_whoever_has_begun_with_it(copy: Copy) -> None:
     """The log says so, and a copy that was away reads that after it has chosen its snapshot."""
     copy.run()

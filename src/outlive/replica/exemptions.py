@@ -68,6 +68,7 @@ class Exemptions:
         """Failures after this command are judged by the next life."""
         judged = sum(at > index and status != status_of(SAID_503) for at, status in self._left_out.items())
         self._goes_singly = judged < LEFT_OUT_SINGLY
+        """Whether any failure that is made good ends the judging in this life; else only a 503 does."""
 
     def excuse(self, first: Index, last: Index, *, lost: bool) -> None:
         """Excuse the commands from `first` to `last`."""

@@ -67,6 +67,11 @@ class Inquest:
         """Whether the service has to outlive a rest before it may serve."""
         return self._ends > 1
 
+    @property
+    def _is_narrowing(self) -> bool:
+        """Whether it has ended in a rest, too: the commands in question are halved, and the last one is tried."""
+        return self._ends > 2
+
     def begin(self) -> None:
         """Another service is there, and the applier about to start."""
         self._applier.until = self._good if self.open else FOR_EVER
@@ -85,7 +90,7 @@ class Inquest:
         since = self._good if self.open else self._answered[0]
         good, bad = max(self._good, since), min(self._bad, last)
         if good < bad:
-            if self._bad - self._good == 1 and self._ends > 2:
+            if self._bad - self._good == 1 and self._is_narrowing:
                 self._tried = min(self._tried + 1, limits.DEATHS_MAX)
             self._good, self._bad, self._ends = good, bad, self._ends + 1
             self._tell()
@@ -100,11 +105,12 @@ class Inquest:
         self._good = max(self._good, self._applier.applied)  # a snapshot may lead further
         if self._good >= self._bad or self._is_dropped():
             self._close()
+            self._applier.advance()
             return
         index = self._bad
-        if self._ends > 2 and self._bad - self._good > 1:
+        if self._is_narrowing and self._bad - self._good > 1:
             index = (self._good + self._bad) // 2
-        elif self._ends > 2:
+        elif self._is_narrowing:
             await self._try_without()
         await self._rest(index, limits.REST_SECONDS)
         self._good = index
@@ -142,4 +148,3 @@ class Inquest:
         self._good = self._bad = self._ends = self._tried = 0
         self._rulings.fatal = None
         self._applier.until = FOR_EVER
-        self._applier.advance()

@@ -85,6 +85,8 @@ class Trouble(NamedTuple):
     """Short hashes of the answer's parts."""
     time_ms: int = 0
     """Of the request."""
+    made_good: bool = False
+    """The request had failed at most copies, and the next replay goes otherwise for it (see `exemptions`)."""
 
 
 SET_ASIDE = "a command that was executed here is set aside"
@@ -297,14 +299,14 @@ class Majority:
         command = None if answered is None or not answered.command.method else answered.command
         request, body, time_ms = (b"", b"", 0) if command is None else (command.head, command.body, command.time_ms)
         parts = {} if answered is None or command is None else self.digest_of.parts(answered.outcome)
-        counts = index <= self.agreement.agreed  # else it is only its own earlier answer that it can't give again
-        # What is left out in the end is no reason to give up.
-        counts &= not (is_made_good(agreed, ours) or self.agreement.left_out(index))
+        made_good = is_made_good(agreed, ours) or bool(self.agreement.left_out(index))
+        # Where nothing is agreed yet, it is only its own earlier answer that this copy can't give again.
+        counts = index <= self.agreement.agreed and not made_good
         why = IN_A_REPLAY if index in self.rulings.retrials else differing_part(ours, agreed, parts)
         transient = may_be_transient(agreed, ours)
         # The old statuses after a request that an operator took back are gone, so any difference may be a loss.
         undone = is_undone(agreed, ours, parts) or self.rulings.is_operator_set_aside(index)
-        self.on_rebuild(Trouble(index, why, transient, counts, request, body, undone, parts, time_ms))
+        self.on_rebuild(Trouble(index, why, transient, counts, request, body, undone, parts, time_ms, made_good))
 
     def disown(
         self,

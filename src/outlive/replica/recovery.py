@@ -6,6 +6,13 @@ cluster answered before is then in it (`_catch_up` has all conditions). When the
 can't be told, or a peer's snapshot leads further than the log, the cycle begins again; there is no re-delivery into a
 service of which it is not known how far it got.
 
+Four parts keep count of cycles that come to nothing:
+
+    `Rebuilds`      differences in a row, and the time that a service gets to load
+    `Inquest`       ends with the same commands in question
+    `Restorer`      starts from one snapshot; not those for which a request is to blame (`_blame_request`)
+    the service     the pause before its next start; the same
+
 Readiness also ends while the copy lags too far behind, so that clients are not made to wait for it; the cluster does
 not wait.
 """
@@ -190,6 +197,8 @@ class Recovery:
                 task.result()
             if differing.done():
                 why = self._rebuilds.judge(differing.result(), self._loop.time())
+                if differing.result().made_good:
+                    self._blame_request()
             elif overtaken.done():
                 why = "a snapshot leads further"
             elif failing.done():
@@ -406,7 +415,7 @@ class Recovery:
             self._blame_request()
 
     def _blame_request(self) -> None:
-        """Hold this end against neither snapshot nor service. A few such requests in a row would cost ever more."""
+        """Hold this rebuild against neither snapshot nor service. A few such requests in a row would cost ever more."""
         self._reset_restore_counts()
         self._service.reset_backoff()
 

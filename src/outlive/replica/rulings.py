@@ -137,7 +137,7 @@ class Rulings:
         self._cannot_report: set[Index] = set()
         """Commands that failed here too, of which this replica can't say that it never answered them."""
         self._trying: Index = 0
-        """The suspect that is at the service."""
+        """The suspect that was last let in for its trial, until a call fails."""
         self._held = _Since(0, 0.0)
         """The command this copy stands before."""
         self._next = _Since(0, 0.0)
