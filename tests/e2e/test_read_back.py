@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import sqlite3
+import subprocess
+import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -96,7 +98,10 @@ def test_a_mend_of_the_export_that_does_not_work_is_found_also_after_a_deploy(cl
 
 def test_a_restart_names_copies_whose_last_snapshots_differ(clusters: Clusters) -> None:
     cluster = restarted(clusters, [*NOTES, "--ids"], "--snapshot", "http")
-    assert "the copies have parted: r2 differs from r1 in /0/id" in cluster.log()
+    parted = "the copies had parted when this run began: r2 differs from r1 in /0/id"
+    assert parted in cluster.log()
+    status = [sys.executable, "-m", "outlive", "status", "--data-dir", str(cluster.data_dir)]
+    assert parted in subprocess.run(status, capture_output=True, text=True, timeout=30).stdout
 
 
 def liked(cluster: Cluster) -> bytes:

@@ -34,7 +34,10 @@ from outlive.replica.letters import Letter, is_halt, letter
 from outlive.replica.notes import Note, Resume, SetAside
 from outlive.types import Call, Index, Outcome, Reply
 
-_REBUILT = "dropped, if copies that are rebuilt now agree; they may then hold other values than clients were told"
+_REBUILT = (
+    "dropped, if the copies answer alike when they are rebuilt; they may then hold other values than clients were told,"
+    " and only the next drill compares what they store"
+)
 
 
 class DeadLetters:

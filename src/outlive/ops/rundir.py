@@ -306,8 +306,8 @@ class RunDirectory:
         known = (one.misread(by, ignored).found for by in takers or [cluster.versions[0].digest] for one in replicas)
         if found := next(filter(None, known), None):
             mend = (
-                "first mend only the export of that version, run it with --keep-log, and write once; it gets back what"
-                " the log still holds"
+                "first mend only the export of that version, run it with --keep-log, and write once (if writes are"
+                " refused, drop the dead letter before); it gets back what the log still holds"
             )
             raise IdentityRefused(
                 f"{change}, and the snapshots leave state out: {not_taken_back(found.read).why} - {self.path}",

@@ -44,10 +44,6 @@ from outlive.replica.processes import processes_of
 from outlive.strict_toml import dump
 
 NOT_TAKEN = "the replicas go on with the files they have; see `outlive exec`, or add --fresh to begin with yours"
-PARTED_HINT = (
-    "look for a read that changes something, a clock or chance, and mend it by a deploy, which gives all copies one"
-    " state; if the place means nothing, name it with --snapshot-ignore"
-)
 
 
 class Supervisor:
@@ -84,6 +80,8 @@ class Supervisor:
         draft = directory.project.with_suffix(".new")  # a run that is refused leaves the files of the one before
         version = Version(run.command, self._project.copy(draft))
         self._run, self._directory, self._display = run, directory, display
+        self._differed: dict[str, str] = {}
+        """By name, the copies that had parted when this run began, and where."""
         self._cluster = self._admit(cluster, version, keep_log=keep_log)
         replace_project(directory.project, draft, map(directory.replica, directory.replica_names()))
         self._shared_port = ports.reserve(plan.front)
@@ -126,7 +124,7 @@ class Supervisor:
             if cluster.versions and driver != "none" and run.snapshot.drill:
                 cluster = self._cross_check(cluster, version, drops_log=drops_log)
                 if not drops_log:  # a deploy makes them equal, and says so
-                    self._warn_if_parted(cluster)
+                    self._compare_last_snapshots(cluster)
         cluster = directory.admit(cluster, version, keep_log=keep_log, ignored=ignored, contract=contract)
         if cluster.left_at is not None:
             note(f"this data was left at a deploy, and lacks later writes in {directory.path.parent}")
@@ -150,10 +148,9 @@ class Supervisor:
             self._display.note("the log is executed instead, and those snapshots are moved to snapshots.unused")
         return msgspec.structs.replace(cluster, snapshots_doubted=True)
 
-    def _warn_if_parted(self, cluster: ClusterInfo) -> None:
+    def _compare_last_snapshots(self, cluster: ClusterInfo) -> None:
         try:
-            for difference in where_parted(self._directory.stopped(cluster), self._run.snapshot.ignore):
-                self._display.note(f"warning: the copies have parted: {difference} - {PARTED_HINT}")
+            self._differed = where_parted(self._directory.stopped(cluster), self._run.snapshot.ignore)
         except (OutliveError, OSError) as error:  # a full disk is no reason not to start
             self._display.note(f"warning: the last snapshots can't be compared: {error}")
 
@@ -277,6 +274,7 @@ class Supervisor:
             "app_url": f"http://{config.app.address}",
             "sidecar_pid": child.pid,
             "starts": child.restarts + 1,
+            "differed": self._differed.get(name, ""),
         }
         if child.state != "running":
             row |= {"state": child.state, "role": None, "app_pid": None, "lost_directory": child.lost_directory}

@@ -284,21 +284,21 @@ def most_alike(replicas: Sequence[Stopped], ignored: Sequence[str]) -> tuple[Sto
     return min(differing.items(), key=lambda item: len(item[1]))
 
 
-def where_parted(replicas: Sequence[Stopped], ignored: Sequence[str]) -> list[str]:
-    """Say which copies have taken other last snapshots than most did at the same index. Raises OSError, OutliveError.
+def where_parted(replicas: Sequence[Stopped], ignored: Sequence[str]) -> dict[str, str]:
+    """Say by name where a copy's last snapshot differs from that of most, at one index. Raises OSError, OutliveError.
 
     A drill would find that too, but a service with few writes may not have one for months.
     """
     newest = {one: held[0] for one in replicas if (held := one.held())}
     if not newest or any(own.size > COMPARED_BYTES_MAX for own in newest.values()):
-        return []
+        return {}
     last = max((own.index, own.manifest.version) for own in newest.values())
     alike = (one for one, own in newest.items() if (own.index, own.manifest.version) == last)
     holders = [one for one in alike if (sound := one.snapshot()) and sound.hash == newest[one].hash]
     if len(holders) < 2:
-        return []
+        return {}
     source, parted = most_alike(holders, ignored)
-    return [f"{one.name} differs from {source.name} in {where}" for one, where in parted.items()]
+    return {one.name: f"from {source.name} in {where}" for one, where in parted.items()}
 
 
 def requests_at_stake(replicas: Sequence[Stopped]) -> int:

@@ -68,6 +68,10 @@ _LETTER_COLUMNS = {"index": "index", "request": "request", "cause": "cause", "ti
 _RIGHT = frozenset({"applied", "confirmed", "lag", "starts", "reached slot", "index", "bytes"})
 _LONG = frozenset({"request", "cause", "host"})
 """Columns that are wrapped where there is no room for all, so that the others stay whole."""
+PARTED_HINT = (
+    "look for a read that changes something, a clock or chance, and mend it by a deploy, which gives all copies one"
+    " state; if the place means nothing, name it with --snapshot-ignore"
+)
 NO_MAJORITY = "too many replicas have stopped: `outlive logs` says why; if their data is lost, `outlive members rescue`"
 _PLAIN_WIDTH = 160
 _WAITING_MAX = 1000
@@ -161,6 +165,8 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     """What an operator has to look at, though it may be as it should."""
     lacks = dict.fromkeys(filter(None, (row.get("may_lack") for row in rows)))
     lines = [f"the state may differ from its snapshot, which is right only for a migration: {why}" for why in lacks]
+    if differed := "; ".join(f"{row['name']} differs {row['differed']}" for row in rows if row.get("differed")):
+        lines.append(f"the copies had parted when this run began: {differed} - {PARTED_HINT}")
     failing = dict.fromkeys(filter(None, (row.get("may_be_lost") for row in rows)))
     lines += [
         f"a write may be lost, if it had succeeded just before the replicas went down: {what}" for what in failing
