@@ -26,6 +26,7 @@ from tests.replica.parts import (
 
 from outlive import limits
 from outlive.protocols.fields import HttpLimits
+from outlive.replica.answers import NOT_EXECUTED
 from outlive.replica.apply import Applier
 from outlive.replica.desk import KEY_IN_FLIGHT, NOT_READY, OVERLOADED, AnswerDesk
 from outlive.replica.letters import OLD_HALT, letter, refusal_for
@@ -259,6 +260,8 @@ async def test_a_key_that_was_refused_during_a_halt_is_told_when_that_is_over(co
     halt, sessions = letter(1, command(1), "differs", "body"), copy.applier.sessions
     await answer(copy.submit(key=b"k"))
     sessions.store(1, copy.proposed()[0], refusal_for(halt))
+    assert (await answer(copy.submit(key=b"k"))).outcome == refusal_for(halt), "it was executed: the service said that"
+    copy.applier.majority.agreement._ledger.put(1, NOT_EXECUTED)
     sessions.keep(halt)
     assert (await answer(copy.submit(key=b"k"))).outcome == refusal_for(halt)
     sessions.drop(1)

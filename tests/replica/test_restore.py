@@ -485,6 +485,19 @@ async def test_a_snapshot_in_slight_doubt_is_used_once_the_earlier_one_has_faile
     assert restorer.unconfirmed == "it differs"
 
 
+async def test_a_snapshot_that_is_dropped_while_it_is_read_back_has_failed_no_restore(tmp_path: Path) -> None:
+    store, ordering = SnapshotStore(tmp_path, CLUSTER), MemoryOrdering([batch_of(command(n)) for n in range(30)])
+
+    async def read_back(snapshot: Snapshot) -> Doubt:
+        store.drop(10, 10)
+        return Doubt("no such file", certain=False)
+
+    restorer = Restorer(store, DirectoryDriver(tmp_path), ordering, _nobody, read_back)
+    with pytest.raises(RestoreFailed, match="put aside meanwhile"):
+        await restorer.confirm(made(store, 10))
+    assert not restorer.failure
+
+
 @pytest.mark.parametrize("lacking", [False, True])
 async def test_a_version_goes_back_past_the_last_one_only_for_what_that_lacks(tmp_path: Path, lacking: bool) -> None:
     """The second version has migrated the first one's state, which the third may not understand."""

@@ -172,7 +172,8 @@ class DeadLetters:
 
     def _is_halted(self, reply: Reply) -> bool:
         """Say whether a retry came while all writes were refused."""
-        return is_halt(reply.outcome) and reply.index not in self._applier.sessions.letters
+        was_executed = self._applier.majority.agreement.has_answer(reply.index)
+        return is_halt(reply.outcome) and not was_executed and reply.index not in self._applier.sessions.letters
 
     async def _submit(self, kept: Letter, refused_at: Index) -> Reply:
         """Have the request executed, once only. Its key lets us ask again while copies are rebuilt because of it."""

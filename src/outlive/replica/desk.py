@@ -342,7 +342,8 @@ class AnswerDesk:
         if session.fingerprint != fingerprint:
             return Reply(KEY_REUSED, session.index, request_id)
         self._replayed += 1
-        is_over = is_halt(session.outcome) and self._applier.sessions.halt is None
+        was_halted = is_halt(session.outcome) and self._agreement.was_set_aside(session.index)
+        is_over = was_halted and self._applier.sessions.halt is None
         return Reply(OLD_HALT if is_over else session.outcome, session.index, request_id, replayed=True)
 
     # --- towards the order -------------------------------------------------------------------------------------------

@@ -77,7 +77,7 @@ OLD_HALT = problem(
 
 
 def is_halt(outcome: Outcome) -> bool:
-    """Say whether this is what `refusal_for` returns while all writes are refused."""
+    """Say whether this looks like the refusal of all writes. A service may answer so too: ask the ledger as well."""
     return outcome.status == 503 and b'"not_deterministic"' in outcome.body
 
 
@@ -91,7 +91,7 @@ def refusal_for(letter: Letter) -> Outcome:
     hint = (
         f"{causes}if the service was changed, go back to the old version, else mend it or ignore the field; writes are"
         f" refused until you then run `outlive deadletter drop {letter.index}`; this attempt was not executed: send it"
-        " again after the drop"
+        " again after the drop, under a new key if it then comes back with `Idempotency-Replayed: true`"
     )
     title = letter.why
     while True:  # a longer refusal would be stored without its body, and a retry would not get its code

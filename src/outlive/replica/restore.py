@@ -120,8 +120,7 @@ class Restorer:
         """Put the service's state in its place. Raises RestoreFailed."""
         if snapshot.manifest.driver != self._driver.name:
             raise RestoreFailed(f"the snapshot was taken by driver {snapshot.manifest.driver!r}: set that one")
-        if not snapshot.path.exists():
-            raise RestoreFailed(f"snapshot {snapshot.index} was put aside meanwhile, so an earlier start is tried")
+        _refuse_if_put_aside(snapshot)
         self.tried[snapshot.hash] += 1
         if self.tried[snapshot.hash] > limits.RESTORES_MAX:
             del self.tried[snapshot.hash]
@@ -142,6 +141,8 @@ class Restorer:
         """Raise RestoreFailed if the running service lacks some of the snapshot; or may, and can start earlier."""
         taken_by = snapshot.manifest.version
         doubt = None if self._read_back is None else await self._read_back(snapshot)
+        if doubt is not None:
+            _refuse_if_put_aside(snapshot)
         if doubt is not None and (doubt.certain or self._can_start_before(snapshot, doubt)):
             if doubt.lacking and taken_by != self.version:  # no failure of this version, which may have mended that
                 self._pass_over(snapshot)
@@ -189,3 +190,9 @@ class Restorer:
             raise RestoreFailed(str(error)) from error
         except (OutliveError, OSError) as error:
             raise RestoreFailed(str(error)) from error
+
+
+def _refuse_if_put_aside(snapshot: Snapshot) -> None:
+    """The log may speak against a snapshot once it is chosen. That is no failure of the service, or of its driver."""
+    if not snapshot.path.exists():
+        raise RestoreFailed(f"snapshot {snapshot.index} was put aside meanwhile, so an earlier start is tried")
