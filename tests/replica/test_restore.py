@@ -110,6 +110,27 @@ async def test_rebuilds_that_leave_failures_out_are_not_blamed_on_the_snapshot(t
     assert copy.process.backoff_resets == len(copy.process.lives) - 2
 
 
+async def test_a_service_that_loads_for_long_does_not_use_up_the_tries_of_its_snapshot(tmp_path: Path) -> None:
+    copy = Copy(1, tmp_path, Mesh(), depth=1)
+    last_life = 2 + limits.RESTORES_MAX
+
+    async def load(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("POST") and 1 < len(copy.process.lives) < last_life:
+            writer.write(http(b"", 503))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer = load
+    copy.run()
+    copy.deliver(*range(1, 13))
+    await copy.has_snapshot(10)
+    await copy.ready(12)
+    await copy.process.kill()
+    await until(lambda: len(copy.process.lives) >= last_life and copy.recovery.ready)
+    await copy.close()
+    assert copy.keeper.bodies() == bodies(11, 12)
+
+
 async def test_a_snapshot_found_to_be_no_good_is_left_by_whoever_has_begun_with_it(copy: Copy) -> None:
     """The log says so, and a copy that was away reads that after it has chosen its snapshot."""
     copy.run()

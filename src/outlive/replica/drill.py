@@ -172,7 +172,7 @@ class Drill:
         return not able or random.Random(f"{self._store.proven} {missed}").choice(able) == self._me
 
     async def _pair(self) -> tuple[Snapshot, Snapshot]:
-        """Return this replica's last snapshot, and a later one of a peer as soon as there is one.
+        """Return this replica's last snapshot, and a peer's of a later slot, maybe of the same index.
 
         Its own next one would do no more than show that the service repeats itself. It is taken without peers, and
         where checkpoints follow each other faster than they can be fetched.
@@ -180,17 +180,17 @@ class Drill:
         last, loop = self._taken[-1], asyncio.get_running_loop()
         patient_until = loop.time() + limits.SNAPSHOT_HEARD_SECONDS
         while True:
-            held, live = self._store.held, [slot for slot in self._transfer.live().values() if slot]
+            held, offered = self._store.held, [slot for slot in self._transfer.live().values() if slot]
             if held:
-                start = next((snapshot for snapshot in held if snapshot.slot <= last), held[-1])
+                start = next((snapshot for snapshot in held if snapshot.slot <= last), held[-1])  # or the oldest
                 later = [one for one in held if start.slot < one.slot <= self._ordering.status().point]
-                waits = live and loop.time() < patient_until
+                waits = offered and loop.time() < patient_until
                 ends = [one for one in later if one.slot not in self._taken] if waits else later
                 for one in (start, *ends[-1:]):
                     self._store.pin(one.hash)
                 if ends:
                     return start, ends[-1]
-                if any(held[0].slot < slot <= self._ordering.status().point for slot in live):
+                if any(held[0].slot < slot <= self._ordering.status().point for slot in offered):
                     self._transfer.want(held[0].slot + 1)
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
 

@@ -85,8 +85,10 @@ class Trouble(NamedTuple):
     """Short hashes of the answer's parts."""
     time_ms: int = 0
     """Of the request."""
-    made_good: bool = False
+    exempted: bool = False
     """The request had failed at most copies, and the next replay goes otherwise for it (see `exemptions`)."""
+    said_503: bool = False
+    """This copy did, as a service does that is loading."""
 
 
 SET_ASIDE = "a command that was executed here is set aside"
@@ -215,7 +217,8 @@ class Majority:
         in_doubt = surely_failed(answer) and self._may_have_succeeded(index, command)
         if outcome.status >= 500 and self._may_be_loading(index, answer, in_doubt=in_doubt):
             self.agreement.disregard(index)
-            self.on_rebuild(Trouble(index, f"{outcome.status} soon after the start", transient=True))
+            why = f"{outcome.status} soon after the start"
+            self.on_rebuild(Trouble(index, why, transient=True, said_503=answer == SAID_503))
             return
         if in_doubt and not self.agreement.differs:
             what = f"command {index} ({request_line(command.head)}) has status {outcome.status} now"
@@ -297,16 +300,23 @@ class Majority:
             return
         answered = self.answered(index)
         command = None if answered is None or not answered.command.method else answered.command
-        request, body, time_ms = (b"", b"", 0) if command is None else (command.head, command.body, command.time_ms)
         parts = {} if answered is None or command is None else self.digest_of.parts(answered.outcome)
-        made_good = is_made_good(agreed, ours) or bool(self.agreement.left_out(index))
-        # Where nothing is agreed yet, it is only its own earlier answer that this copy can't give again.
-        counts = index <= self.agreement.agreed and not made_good
-        why = IN_A_REPLAY if index in self.rulings.retrials else differing_part(ours, agreed, parts)
-        transient = may_be_transient(agreed, ours)
-        # The old statuses after a request that an operator took back are gone, so any difference may be a loss.
-        undone = is_undone(agreed, ours, parts) or self.rulings.is_operator_set_aside(index)
-        self.on_rebuild(Trouble(index, why, transient, counts, request, body, undone, parts, time_ms, made_good))
+        exempted = is_made_good(agreed, ours) or bool(self.agreement.left_out(index))
+        trouble = Trouble(
+            index,
+            IN_A_REPLAY if index in self.rulings.retrials else differing_part(ours, agreed, parts),
+            transient=may_be_transient(agreed, ours),
+            # Where nothing is agreed yet, it is only its own earlier answer that this copy can't give again.
+            counts=index <= self.agreement.agreed and not exempted,
+            # The old statuses after a request that an operator took back are gone, so any difference may be a loss.
+            undone=is_undone(agreed, ours, parts) or self.rulings.is_operator_set_aside(index),
+            parts=parts,
+            exempted=exempted,
+            said_503=ours == SAID_503,
+        )
+        if command is not None:
+            trouble = trouble._replace(request=command.head, body=command.body, time_ms=command.time_ms)
+        self.on_rebuild(trouble)
 
     def disown(
         self,

@@ -16,7 +16,8 @@ from outlive.replica.majority import Majority, Trouble
 
 log = structlog.get_logger(room="replica")
 
-LOADING = ": unless that passes, it becomes a dead letter in a few minutes; a service that loads needs --ready PATH"
+UNLESS = ": unless that passes, it becomes a dead letter in a few minutes"
+LOADING = "; a service that loads needs --ready PATH"
 DIFFERENCES_MAX = 3
 """A copy that differs so often in a row, at whichever commands, can't be kept the same. At one command, twice is."""
 
@@ -45,7 +46,7 @@ class Rebuilds:
         why = trouble.why
         if trouble.transient and self.pause < limits.LOADING_SECONDS_MAX:
             self._wait_longer(now)
-            why += LOADING
+            why += UNLESS + LOADING if trouble.counts else LOADING
         elif trouble.counts and self._is_one_too_many(trouble):
             why = self._give_up(trouble)
         else:

@@ -10,8 +10,8 @@ Four parts keep count of cycles that come to nothing:
 
     `Rebuilds`      differences in a row, and the time that a service gets to load
     `Inquest`       ends with the same commands in question
-    `Restorer`      starts from one snapshot; not those for which a request is to blame (`_blame_request`)
-    the service     the pause before its next start; the same
+    `Restorer`      starts from one snapshot; not those lost to a request (`_blame_request`), or to loading (`_judge`)
+    the service     the pause before its next start; not longer for what a request is to blame for
 
 Readiness also ends while the copy lags too far behind, so that clients are not made to wait for it; the cluster does
 not wait.
@@ -196,9 +196,7 @@ class Recovery:
             for task in done:
                 task.result()
             if differing.done():
-                why = self._rebuilds.judge(differing.result(), self._loop.time())
-                if differing.result().made_good:
-                    self._blame_request()
+                why = self._judge(differing.result())
             elif overtaken.done():
                 why = "a snapshot leads further"
             elif failing.done():
@@ -215,6 +213,14 @@ class Recovery:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _judge(self, trouble: Trouble) -> str:
+        """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
+        if trouble.exempted:
+            self._blame_request()
+        elif trouble.said_503 and self._rebuilds.pause < limits.LOADING_SECONDS_MAX:
+            self._reset_restore_counts()  # or a sound snapshot is given up before the service had its time to load
+        return self._rebuilds.judge(trouble, self._loop.time())
 
     async def _catch_up(self) -> None:
         """Become ready once this copy is level with the others, and again each time that it fell behind."""

@@ -160,7 +160,7 @@ class Rulings:
         """Write into `sessions` what came of the note at index `at`, once the applier has come there.
 
         Notes are judged far ahead of the applier (`_on_note`). But a snapshot must hold just what those up to its own
-        index have led to, for `reset` goes on from that.
+        index have led to, for `reset` goes on from that. None is taken during a halt (see `checkpoints`).
         """
         if isinstance(note, Resume):
             ruling = self.of(at)
