@@ -18,7 +18,17 @@ from tests.storage.made import CLUSTER, made
 
 from outlive import limits
 from outlive.durable import remove_tree
-from outlive.replica.difference import CHANCE, CLOCK, IDS, ORDER, WHOLE, Difference, differences, likely_cause
+from outlive.replica.difference import (
+    CHANCE,
+    CLOCK,
+    IDS,
+    ORDER,
+    WHOLE,
+    Difference,
+    differences,
+    gravest_difference,
+    likely_cause,
+)
 from outlive.replica.drivers import DirectoryDriver
 from outlive.replica.place import Place
 from outlive.storage.snapshots import Snapshot, SnapshotStore
@@ -300,3 +310,11 @@ def test_the_likely_cause_is_told_by_the_values(one: object, other: object, caus
 def test_in_text_the_first_words_that_differ_tell_it(pair: Pair) -> None:
     (found,) = pair.of(b"GET /a at=2026-12-17T08:52:09Z ok", b"GET /a at=2026-12-17T08:52:10Z ok")
     assert found.cause == CLOCK
+
+
+def test_a_loss_is_named_before_what_was_added(tmp_path: Path) -> None:
+    store = SnapshotStore(tmp_path, CLUSTER)
+    given, back = made(store, 1, b'{"links": [1]}'), made(store, 2, b'{"items": []}')
+    found = gravest_difference(given, back, tmp_path, ())
+    assert found is not None
+    assert (found.where, found.only_in) == ("/links", "one")

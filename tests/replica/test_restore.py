@@ -554,3 +554,4 @@ async def test_a_version_that_is_rolled_back_to_prefers_its_own_snapshot_to_one_
     assert await restorer.newest() is own
     await restorer.confirm(own)
     assert not restorer.unconfirmed
+    assert (restorer.failure, restorer.rolled_back) == ("", True), "a failure would have the mended deploy refused"

@@ -117,6 +117,7 @@ class ByRequests:
             "several_workers": several_workers and self._config.state != "directory",
             "why_not_up": copy.service.why_not_up if isinstance(copy.service, ChildService) else "",
             "may_lack": copy.unconfirmed,
+            "rolled_back": copy.rolled_back,
             "may_be_lost": copy.majority.may_be_lost,
             "why_rebuilt": copy.recovery.why_rebuilt,
             "single_use": copy.lane.single_use,

@@ -367,7 +367,7 @@ def _may_have_migrated(row: dict[str, Any]) -> bool:
     """
     drill = (row.get("snapshots") or {}).get("drill", {})
     unread = drill.get("result") == "off" or (drill and row["state_mode"] == "contract")
-    return row["state"] == "ready" and bool(row.get("may_lack") or unread)
+    return row["state"] == "ready" and bool(row.get("may_lack") or row.get("rolled_back") or unread)
 
 
 def sidecar_configs(

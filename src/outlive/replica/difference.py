@@ -45,6 +45,7 @@ _ID = re.compile(
 _TIME = re.compile(r"\d{4}-\d\d-\d\d([T ]\d\d:\d\d.*)?|\d\d:\d\d:\d\d.*", re.ASCII)
 _NUMBERED = re.compile(r"(?:(?<=/)|(?<=, row ))\d+(?=/|, column|, the order|, its answer)", re.ASCII)
 _ONE_SIDED = "which only one has"
+_WEIGHED_MAX = 1000
 _IN_BYTES = "in the "
 _UNITS = (1, 10**3, 10**6, 10**9)
 """In which the time since the epoch is told, of a second."""
@@ -95,7 +96,17 @@ def differences(one: Snapshot, other: Snapshot, room: Path) -> Iterator[Differen
 
 def first_difference(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> Difference | None:
     """Return the first of the `differences` that no pattern in `ignored` names."""
-    return next((place for place in differences(one, other, room) if not any(map(place.is_within, ignored))), None)
+    return next(_not_ignored(one, other, room, ignored), None)
+
+
+def gravest_difference(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> Difference | None:
+    """Return the first place that `other` has lost, else the first that differs. What is added looks harmless."""
+    found = itertools.islice(_not_ignored(one, other, room, ignored), _WEIGHED_MAX)
+    return min(found, key=lambda place: place.only_in != "one", default=None)
+
+
+def _not_ignored(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> Iterator[Difference]:
+    return (place for place in differences(one, other, room) if not any(map(place.is_within, ignored)))
 
 
 # --- files -----------------------------------------------------------------------------------------------------------

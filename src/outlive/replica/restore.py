@@ -33,6 +33,7 @@ UNCONFIRMED_HINT = (
     " once more (after a deploy, in DATA_DIR/before-N), and then this one with --keep-log"
 )
 OLD_VERSION_LACKS = "the version that took this snapshot left state out, so an earlier start is tried"
+ROLLED_BACK = "a later version took this snapshot, so this one starts from its own and executes the writes since"
 TWO_VERSIONS_BACK = "the last version's snapshots have failed, and this one is of a version before that"
 
 
@@ -73,6 +74,8 @@ class Restorer:
         """Of the service."""
         self.unconfirmed = ""
         """What the service may lack of the last snapshot, with which it serves for want of an earlier start."""
+        self.rolled_back = False
+        """A later version's snapshot did not suit the service, which has started from an earlier one of its own."""
         self._store = store
         self._driver = driver
         self._ordering = ordering
@@ -147,6 +150,10 @@ class Restorer:
             if doubt.lacking and taken_by != self.version:  # no failure of this version, which may have mended that
                 self._pass_over(snapshot)
                 raise RestoreFailed(f"{OLD_VERSION_LACKS}: {doubt.why}")
+            if taken_by != self.version and any(one.manifest.version == self.version for one in self._before(snapshot)):
+                self._pass_over(snapshot)
+                self.rolled_back = True
+                raise RestoreFailed(f"{ROLLED_BACK}: {doubt.why}")
             self._give_up(snapshot, doubt.why)
             raise RestoreFailed(doubt.why)
         skips_a_version = taken_by != self.version and self._failed_versions - {self.version, taken_by}
@@ -165,9 +172,12 @@ class Restorer:
         begin, taken_by = self._ordering.base.slot, snapshot.manifest.version
         any_version = taken_by == self.version or doubt.lacking
         versions = taken_by, self.version
-        usable = (other for other in self._store.held if any_version or other.manifest.version in versions)
-        earlier = any(begin <= other.slot < snapshot.slot for other in usable)
+        earlier = any(any_version or other.manifest.version in versions for other in self._before(snapshot))
         return (earlier or not begin) and not self._all_failed
+
+    def _before(self, snapshot: Snapshot) -> list[Snapshot]:
+        """Return the earlier snapshots from which the log leads on."""
+        return [other for other in self._store.held if self._ordering.base.slot <= other.slot < snapshot.slot]
 
     def _give_up(self, snapshot: Snapshot, why: str) -> None:
         self._failure, self._failed_at = why, max(self._failed_at, snapshot.slot)

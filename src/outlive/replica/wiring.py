@@ -184,6 +184,11 @@ class Copy:
         """What the service may lack of its snapshot, though it serves."""
         return self._restorer.unconfirmed if self._restorer else ""
 
+    @property
+    def rolled_back(self) -> bool:
+        """Whether it has passed over a later version's snapshot."""
+        return self._restorer is not None and self._restorer.rolled_back
+
     def duties(self) -> list[Coroutine[Any, Any, None]]:
         """Return what goes on until the end."""
         more = [part.run() for part in (self.transfer, self.drill) if part is not None]
