@@ -215,9 +215,9 @@ def test_a_rescue_keeps_the_agreed_answers_up_to_an_index(file: Path, last: int,
     assert (held(again), again.agreed_at_start, again.forgotten_until) == ((1, digests(*left)), len(left), None)
 
 
-@pytest.mark.parametrize(("voted", "last"), [(b"abcd", 3), (b"abxd", 1), (b"xbcd", 0), (b"ab", 1)])
+@pytest.mark.parametrize(("voted", "last"), [(b"abcd", 4), (b"abxd", 2), (b"xbcd", 0), (b"ab", 2), (b"a", 1)])
 def test_a_rescue_keeps_the_answers_to_what_was_voted_for(file: Path, voted: bytes, last: int) -> None:
-    """The disk learns late that a slot is chosen. A failure does not tell its request, but a later answer does."""
+    """The disk learns late that a slot is chosen. A failure does not tell its request, and stays if there is one."""
     created = (201).to_bytes(2, "big").ljust(DIGEST_BYTES, b"\1")
     first = opened(file, first_life=True)
     first.put(1, to_request(b"aa", created) + SAID_503 + to_request(b"cc", created) + SAID_503)
@@ -225,7 +225,7 @@ def test_a_rescue_keeps_the_answers_to_what_was_voted_for(file: Path, voted: byt
     marks: list[int] = []
     cut_file(file, KIND, 0, [bytes([letter]) * 16 for letter in voted], marks.append)
     assert opened(file).last == last
-    assert marks == [4 if last == 3 else 2]
+    assert marks == [failure for failure in (2, 4) if failure > last][:1]
 
 
 def test_a_rescue_says_that_it_drops_a_damaged_file(file: Path) -> None:

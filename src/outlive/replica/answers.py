@@ -303,13 +303,18 @@ class Ledger:
         return bytes(self._data[(first - self.first) * DIGEST_BYTES : max(0, last + 1 - self.first) * DIGEST_BYTES])
 
     def last_answer_to(self, request_ids: Iterable[bytes], after: Index) -> Index:
-        """Return how far the answers after an index are seen to be to these requests. Not all digests tell."""
+        """Return how far the answers after an index are seen to be to these requests. Not all digests tell.
+
+        A 5xx does not, but one that comes next is taken for such an answer: its client may have sent the request again.
+        If it was to another request, the one that is left out for it was never chosen there.
+        """
         last = after
         for index, request_id in enumerate(request_ids, after + 1):
             request = self.get(index)[2:4]
             if request not in (_NO_REQUEST, request_id[:2]):
                 break
-            last = last if request == _NO_REQUEST else index
+            if request != _NO_REQUEST or (last == index - 1 and surely_failed(self.get(index))):
+                last = index
         return last
 
     def put(self, first: Index, digests: bytes) -> None:
