@@ -126,3 +126,6 @@ def test_a_service_that_does_not_come_up_is_told_of_with_its_last_words() -> Non
         words.take(b"again")
         told += [attempt] if words.take(failed(attempt)) else []
     assert told == [2, 4, 8, 16], "who looks sees it, and is not flooded"
+    for line in (b"Error: listen EADDRINUSE", *lines):
+        words.take(line)
+    assert words.take(failed(32))[1:3] == ["  Error: listen EADDRINUSE", "  line 3"]

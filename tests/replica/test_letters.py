@@ -51,7 +51,7 @@ def test_writes_are_refused_by_naming_the_request_whose_answers_differ(differing
     assert differing in told["title"]
     assert likely in told["hint"]
     assert "outlive deadletter drop 7" in told["hint"]
-    assert "go back to the old version" in told["hint"]
+    assert "if a new version began this, go back to the old one" in told["hint"]
 
 
 def test_a_long_path_does_not_cost_the_stored_refusal_its_code() -> None:

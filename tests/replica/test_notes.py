@@ -135,3 +135,13 @@ async def test_a_change_that_was_made_for_an_older_membership_is_void() -> None:
 
 def test_a_majority_is_more_than_half() -> None:
     assert [Electorate(tuple(map(ReplicaId, range(count)))).majority for count in range(1, 6)] == [1, 2, 2, 3, 3]
+
+
+async def test_a_command_is_found_in_the_log_by_its_index() -> None:
+    """An operator has to see an undecided one, which a copy may have executed long ago."""
+    ordering = MemoryOrdering([batch_of(*map(command, numbers)) for numbers in ((1,), (2, 3), (), (4,), ())])
+    ahead = LogAhead(ordering)
+    ahead.restart(0, 0, ordering.membership)
+    await until(lambda: ahead.caught_up)
+    ordering.trim(ordering.base_at(1))
+    assert [*map(ahead.command_at, range(1, 6))] == [None, command(2), command(3), command(4), None]

@@ -119,9 +119,9 @@ class DeadLetters:
             letters.append(self._unreached(halting))
         if self._rulings.fatal is not None:
             return [*letters, self._rulings.fatal]
-        answered = self._applier.majority.answered(self._awaits_operator)
-        command = self._applier.waiting(self._awaits_operator) if answered is None else answered.command
-        return letters if command is None else [*letters, letter(self._awaits_operator, command, "operator")]
+        index = self._awaits_operator
+        command = self._applier.majority.ahead.command_at(index) if index else None
+        return letters if command is None else [*letters, letter(index, command, "operator")]
 
     def _unreached(self, halting: Ruling) -> Letter:
         """Return the letter of a command that this copy does not get to, as the log tells; maybe without a time."""

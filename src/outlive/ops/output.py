@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import re
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -21,6 +22,9 @@ from outlive.replica.service import NOT_UP
 FOLLOW_SECONDS = 0.2
 LAST_WORDS = 5
 """Lines of a service that may say why it does not come up."""
+TRACE_LINES_MAX = 60
+_ERROR = re.compile(rb"[\w.]*(?:Error|Exception)\b|panic:")
+"""Node, Java and Go name an error first, and a long trace follows. That line is told with the last ones."""
 
 
 class LineSplitter(asyncio.Protocol):
@@ -111,7 +115,7 @@ class LastWords:
     """Listens to a replica, and tells what its service said last when the sidecar finds that it does not come up."""
 
     def __init__(self) -> None:
-        self._lines: deque[bytes] = deque(maxlen=LAST_WORDS)
+        self._lines: deque[bytes] = deque(maxlen=TRACE_LINES_MAX)
 
     def take(self, line: bytes) -> list[str]:
         """Take the next line; return what is to be told now, if anything.
@@ -122,7 +126,9 @@ class LastWords:
         if not fields:
             self._lines.append(line)
         elif fields["event"] == NOT_UP and fields["attempt"].bit_count() == 1:
-            last, self._lines = self._lines, deque(maxlen=LAST_WORDS)
+            lines = [*self._lines]
+            self._lines.clear()
+            last = [*filter(_ERROR.match, lines[:-LAST_WORDS])][-1:] + lines[-LAST_WORDS:]
             return [f"{NOT_UP}: {fields['why']} - {fields['hint']}", *(f"  {readable(one)}" for one in last)]
         return []
 

@@ -46,7 +46,7 @@ from outlive.types import ReplicaId
 
 LOCK_NAME = "lock"
 CLUSTER_NAME = "cluster.json"
-SERVED = "the version that took them"
+THEIR_VERSION = "the version that took them"
 
 
 class RunInfo(msgspec.Struct, frozen=True):
@@ -320,7 +320,9 @@ class RunDirectory:
             undo = "to undo a deploy and all writes since, give the newest before-N in there as --data-dir; "
             earlier = self._earlier_version(cluster)
             before = next((one for _, one in self._versions_left(cluster) if one.digest == earlier), version)
-            way_back = "" if before == version else f"; nor is this a rollback: {before.change_to(version, SERVED)}"
+            way_back = (
+                "" if before == version else f"; nor is this a rollback: {before.change_to(version, THEIR_VERSION)}"
+            )
             raise IdentityRefused(
                 f"{change}, and the snapshots have failed a restore or a drill{way_back} - {self.path}",
                 "if this change mends that, and answers requests as the last version did, add --keep-log; if a flag"

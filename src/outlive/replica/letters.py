@@ -89,7 +89,7 @@ def refusal_for(letter: Letter) -> Outcome:
     likely = _LIKELY.get(letter.differing.split(",")[0].lower(), "clocks, random numbers or ids made by each copy")
     causes = f"the likely cause is {likely}; " if letter.head else ""  # why tells it
     hint = (
-        f"{causes}if the service was changed, go back to the old version, else mend it or ignore the field; writes are"
+        f"{causes}if a new version began this, go back to the old one, else mend it or ignore the field; writes are"
         f" refused until you then run `outlive deadletter drop {letter.index}`; this attempt was not executed: send it"
         " again after the drop, under a new key if it then comes back with `Idempotency-Replayed: true`"
     )

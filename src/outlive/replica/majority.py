@@ -141,7 +141,7 @@ class Majority:
         self.rulings = Rulings(me, ordering, self.ahead, self.agreement, directory / _REPORTS, new_id)
         self.histories = Histories(me, lambda: self.ahead.electorate, self._settled, _parted)
         self._open: deque[Answered] = deque()
-        """This copy's answers that are not agreed yet."""
+        """This copy's answers that are not agreed yet; none that came while it held ANSWERS_OPEN_MAX of them."""
         self.wrong = WrongMark(directory)
         self._marked_at: Index = 0
         """The last command for which `wrong` was set until its answer is heard."""

@@ -9,6 +9,7 @@ The same reading tells who votes at which index.
 from __future__ import annotations
 
 import asyncio
+import bisect
 from collections.abc import Callable
 from typing import Literal, NamedTuple
 
@@ -173,6 +174,16 @@ class LogAhead:
             return []
         ends = [first for first, _ in self._electorates[1:]] + [FOR_EVER]
         return [electorate for (_, electorate), end in zip(self._electorates, ends, strict=True) if index < end]
+
+    def command_at(self, index: Index) -> Command | None:
+        """Return a command from the log; None if that starts after it, or was not read so far."""
+        ordering = self._ordering
+        slots = range(ordering.base.slot + 1, self._read + 1)
+        place = bisect.bisect_left(slots, index, key=lambda slot: ordering.base_at(slot).index)
+        if index <= self.trimmed or place == len(slots):
+            return None
+        entry = ordering.entries(slots[place] - 1)[0]
+        return decode_batch(entry.batch)[index - entry.first_index]
 
     def _look_at(self, entry: Delivered) -> None:
         membership, entries = Membership.of(entry.batch), [entry]

@@ -174,7 +174,7 @@ class Recovery:
         while not self._troubles.empty():
             self._troubles.get_nowait()  # it was about the service that is gone
         if self._mode == "contract" and self._majority.wrong.at:
-            return  # but such a service has brought its state along
+            return  # a trouble with such a service lasts, since it has brought its state along
         if self._majority.agreement.differs:
             return  # the log that was just read speaks against this start
         if self.heartbeat is not None:
