@@ -296,15 +296,15 @@ def test_a_link_by_its_whole_path_leads_to_the_same_file_elsewhere(place: Path) 
     assert (other / "deep" / "current").rename(other / "moved").resolve() == (other / "a").resolve()
 
 
-@pytest.mark.parametrize("rest", ["current/../notes", "current/..", "releases/1/../../releases/notes"])
-def test_a_whole_path_that_goes_up_from_a_link_still_follows_that_link(place: Path, rest: str) -> None:
-    """The service may point that one elsewhere later."""
+@pytest.mark.parametrize("rest", ["current/../notes", "current/..", "releases/1/", "./releases//1", ""])
+def test_a_whole_path_is_kept_to_the_letter_from_the_directory_on(place: Path, rest: str) -> None:
+    """The service may read it, or point `current` elsewhere later."""
     (place / "releases" / "1").mkdir(parents=True)
     (place / "current").symlink_to("releases/1")
-    (place / "releases" / "link").symlink_to(place / rest)
+    (place / "releases" / "link").symlink_to(f"{place}/{rest}")
     other = place.parent / "elsewhere"
     restore(DirectoryDriver(other), captured(DirectoryDriver(place)))
-    assert (other / "releases" / "link").readlink() == other / rest
+    assert os.readlink(other / "releases" / "link") == f"{other}/{rest}"
 
 
 def test_the_text_of_a_link_is_kept_to_the_letter(place: Path) -> None:

@@ -18,7 +18,6 @@ import contextlib
 import errno
 import http.client
 import os
-import re
 import shutil
 import signal
 import stat
@@ -39,8 +38,8 @@ from outlive.replica.processes import MARK, Processes
 PIECE_BYTES = 64 * 1024
 _ABSOLUTE = "OUTLIVE.absolute"
 """Marks a link that has to be absolute again: a relative one leads elsewhere once the service moves it."""
-_FROM_FIRST_UP = re.compile(r"/\.\.(?:/.*)?$", re.DOTALL)
-_LEADING_UPS = re.compile(r"^(?:\.\.?(?:/|$))*")
+_AS_WRITTEN = "as written"
+"""Its value where the link leads up to the directory, and goes on by the service's very text. Else that was tidied."""
 _ATTRIBUTE = "OUTLIVE.xattr."
 """Begins the key of an extended attribute in an archive. Name and value are in hex, for they may be any bytes."""
 
@@ -334,7 +333,9 @@ def _add(archive: tarfile.TarFile, path: Path, root: Path, names: dict[int, str]
     elif stat.S_ISLNK(found.st_mode):
         info.type, info.mode = tarfile.SYMTYPE, 0o777
         info.linkname = _target(path, root)
-        if path.readlink().is_absolute():
+        if rest := _untidy_rest(path, root):
+            info.linkname, info.pax_headers = os.path.relpath(root, path.parent) + rest, {_ABSOLUTE: _AS_WRITTEN}
+        elif path.readlink().is_absolute():
             info.pax_headers = {_ABSOLUTE: "1"}
         archive.addfile(info)
     elif found.st_ino in names:
@@ -372,12 +373,19 @@ def _target(link: Path, root: Path) -> str:
         raise Misbehaviour(
             f"the state holds a link out of its directory, to {target!r}", "have the service copy the file"
         )
-    # From its first ".." on the path is kept as it is: that may come after a link, which may be changed later.
-    ups = found[0] if (found := _FROM_FIRST_UP.search(target)) else ""
-    inside = below(target.removesuffix(ups), str(root))
-    if inside is None or os.path.normpath(f".{inside}{ups}").partition("/")[0] == "..":
-        inside, ups = below(target, str(root)), ""
-    return target if inside is None else os.path.relpath(f"{root}{inside}", link.parent) + ups
+    inside = below(target, str(root))
+    return target if inside is None else os.path.relpath(f"{root}{inside}", link.parent)
+
+
+def _untidy_rest(link: Path, root: Path) -> str:
+    """Return what follows `root` in the text of a link, if tidying would change it and it stays inside.
+
+    A service may read that text. And ".." may come after a link which is changed later.
+    """
+    target = os.readlink(link)
+    rest = target.removeprefix(str(root)) if target.startswith(f"{root}/") else ""
+    leaves = os.path.normpath(f".{rest}").partition("/")[0] == ".."
+    return "" if leaves or os.path.normpath(target) == target else rest
 
 
 def _extract(archive: tarfile.TarFile, root: Path, later: Path) -> None:
@@ -417,8 +425,10 @@ def _make_links(links: Sequence[tarfile.TarInfo], root: Path, later: Path) -> No
             raise Misbehaviour(f"the state holds a link out of its directory, to {link.linkname!r}")
     for link in links:
         if _ABSOLUTE in link.pax_headers:
-            rest = _LEADING_UPS.sub("", link.linkname)
-            target = Path(os.path.normpath((later / link.name).parent / link.linkname.removesuffix(rest)), rest)
+            parent = (later / link.name).parent
+            target = os.path.normpath(parent / link.linkname)
+            if link.pax_headers[_ABSOLUTE] == _AS_WRITTEN:
+                target = f"{later}{link.linkname.removeprefix(os.path.relpath(later, parent))}"
             if not Path(os.path.normpath(target)).is_relative_to(os.path.normpath(later)):
                 raise Misbehaviour(f"the state holds a link out of its directory, to {link.linkname!r}")
             (root / link.name).unlink()
