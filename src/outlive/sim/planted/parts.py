@@ -143,7 +143,7 @@ NEVER_ASKS_AGAIN = Altered(ChunkRequests, {"expire": _expire_never})
 # --- recovery --------------------------------------------------------------------------------------------------------
 
 
-async def _record_every_failure(self: Recovery) -> str:
+async def _record_every_failure(self: Recovery, began_at: float) -> str:
     while True:
         await self._failed.get()
         self._applier.settle(BAD_UPSTREAM)
