@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 import pytest
@@ -88,46 +88,40 @@ async def test_requests_that_end_the_service_are_not_blamed_on_its_snapshot(
     assert copy.process.backoff_resets == len(kills), "nor does each cost a longer pause than the one before"
 
 
-async def test_rebuilds_that_leave_failures_out_are_not_blamed_on_the_snapshot(tmp_path: Path) -> None:
-    """Each got 500 for a moment, and is refused in a replay. That takes more rebuilds than a snapshot may have."""
-    copy = Copy(1, tmp_path, Mesh(), depth=1)
+async def rebuilt_often(directory: Path, last: int, failure: Callable[[bytes, int], int]) -> Copy:
+    """Return a copy that was killed after command `last`, and took more starts than its snapshot at 10 may have.
 
-    async def fail(request: Request, writer: asyncio.StreamWriter) -> None:
-        if request.body in bodies(12, 15):
-            writer.write(http(b"", 500 if len(copy.process.lives) == 1 else 404))
+    `failure` is given a write's body and the service's life, and returns its status; 0 if it succeeds.
+    """
+    copy = Copy(1, directory, Mesh(), depth=1)
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("POST") and (status := failure(request.body, len(copy.process.lives))):
+            writer.write(http(b"", status))
         else:
             await copy.keeper.serve(request, writer)
 
-    copy.keeper.answer = fail
+    copy.keeper.answer = answer
     copy.run()
-    copy.deliver(*range(1, 17))
+    copy.deliver(*range(1, last + 1))
     await copy.has_snapshot(10)
-    await copy.ready(16)
+    await copy.ready(last)
     await copy.process.kill()
-    await until(lambda: len(copy.process.lives) > limits.RESTORES_MAX and copy.recovery.ready)
+    await until(lambda: len(copy.process.lives) > 1 + limits.RESTORES_MAX and copy.recovery.ready)
     await copy.close()
+    return copy
+
+
+async def test_rebuilds_that_leave_failures_out_are_not_blamed_on_the_snapshot(tmp_path: Path) -> None:
+    """Each got 500 for a moment, and is refused in a replay."""
+    failed = bodies(12, 15)
+    copy = await rebuilt_often(tmp_path, 16, lambda body, life: (500 if life == 1 else 404) if body in failed else 0)
     assert copy.keeper.bodies() == [b"11", b"16"]
     assert copy.process.backoff_resets == len(copy.process.lives) - 2
 
 
 async def test_a_service_that_loads_for_long_does_not_use_up_the_tries_of_its_snapshot(tmp_path: Path) -> None:
-    copy = Copy(1, tmp_path, Mesh(), depth=1)
-    last_life = 2 + limits.RESTORES_MAX
-
-    async def load(request: Request, writer: asyncio.StreamWriter) -> None:
-        if request.line.startswith("POST") and 1 < len(copy.process.lives) < last_life:
-            writer.write(http(b"", 503))
-        else:
-            await copy.keeper.serve(request, writer)
-
-    copy.keeper.answer = load
-    copy.run()
-    copy.deliver(*range(1, 13))
-    await copy.has_snapshot(10)
-    await copy.ready(12)
-    await copy.process.kill()
-    await until(lambda: len(copy.process.lives) >= last_life and copy.recovery.ready)
-    await copy.close()
+    copy = await rebuilt_often(tmp_path, 12, lambda body, life: 503 if 1 < life < 2 + limits.RESTORES_MAX else 0)
     assert copy.keeper.bodies() == bodies(11, 12)
 
 

@@ -153,8 +153,9 @@ class Checkpoints:
         try:
             snapshot = await self._written(facts, stretch)
         except (OutliveError, OSError) as error:
-            if self._agreement.differs:
-                return  # we have ended the service ourselves, to rebuild it
+            if self._agreement.differs:  # we end the service ourselves then, so this is not held against it
+                log.info("checkpoint given up for a rebuild", index=facts.base.index, why=str(error))
+                return
             self._failed += 1
             self._why_failed = str(error)
             log.warning("checkpoint failed", index=facts.base.index, why=str(error))
