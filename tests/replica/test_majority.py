@@ -14,9 +14,9 @@ from tests.replica.three import ONE, THREE, TWO, Three, digest_of
 from outlive import limits
 from outlive.ops.view import doubts
 from outlive.replica import kept_ledger, majority
+from outlive.replica.agreement import FAILS_AGAIN
 from outlive.replica.answers import UNKNOWN
 from outlive.replica.apply import OUTCOME_FORGOTTEN
-from outlive.replica.exemptions import FAILS_AGAIN
 from outlive.replica.letters import letter
 from outlive.replica.majority import Majority, MajorityOptions, Trouble
 from outlive.replica.notes import Resume, SetAside
@@ -35,7 +35,7 @@ async def test_a_copy_in_the_minority_is_told_at_which_request_and_in_what(tmp_p
     (trouble,) = three.troubles[THREE]
     assert (trouble.at, trouble.why, trouble.body) == (1, "the body", b"1")
     assert trouble.request.startswith(b"POST / HTTP/1.1\r\n")
-    assert (trouble.counts, trouble.transient) == (True, False)
+    assert (trouble.blame, trouble.transient) == ("copy", False)
     assert not three.troubles[ONE] + three.troubles[TWO]
 
 
@@ -132,6 +132,7 @@ async def test_what_failed_at_most_copies_for_a_moment_is_not_made_good(tmp_path
         three.answer(THREE, index, status=status)
     (trouble,) = three.troubles[THREE]
     assert (trouble.at, trouble.why) == (2, "status 200, not 500")
+    three.views[THREE].agreement.restart(0)
     left_out = [index for index in range(1, 7) if three.views[THREE].agreement.left_out(index)]
     assert left_out == [2, 5]
 
@@ -143,6 +144,7 @@ async def test_a_refusal_that_this_copy_alone_can_not_repeat_is_no_failure_of_th
         three.answer(me, 1, status=404)
     three.answer(THREE, 1)
     await until(lambda: three.troubles[THREE])
+    three.views[THREE].agreement.restart(0)
     assert not three.views[THREE].agreement.left_out(1)
 
 
@@ -155,7 +157,7 @@ async def test_what_most_copies_can_not_repeat_they_are_not_held_to(tmp_path: Pa
     views = [three.start(me) for me in (ONE, TWO)]
     await until(lambda: all(view.agreement.agreed == 1 for view in views))
     three.answer(ONE, 1, b"now")
-    assert [(trouble.at, trouble.counts) for trouble in three.troubles[ONE]] == [(1, True)]
+    assert [(trouble.at, trouble.blame) for trouble in three.troubles[ONE]] == [(1, "copy")]
     for _ in range(2):
         for view in views:
             view.disown(1, b"GET / HTTP/1.1", "the body")
@@ -209,7 +211,7 @@ async def test_a_command_that_is_left_out_does_not_show_that_the_service_has_loa
     for me in (TWO, THREE):
         three.views[me].record(1, command(1), failed, digest_of(failed), more=False)
     view = three.views[ONE]
-    await until(lambda: view.agreement.left_out(1))
+    await until(lambda: three.troubles[ONE])
     view.restart(0, 0, three.orderings[ONE].membership, SessionTable())
     view.record(1, command(1), failed, view.agreement.left_out(1), more=False)
     view.record(2, command(2), LOADING, digest_of(LOADING), more=False)
@@ -281,6 +283,7 @@ async def test_a_command_is_not_left_out_because_it_failed_in_another_way_here(t
     for me, status in ((ONE, 500), (TWO, 500), (THREE, 507)):
         three.answer(me, 1, status=status)
     await until(lambda: three.troubles[THREE])
+    three.views[THREE].agreement.restart(0)
     assert not three.views[THREE].agreement.left_out(1)
 
 

@@ -29,7 +29,7 @@ def rebuilds(three: Three) -> Rebuilds:
 
 
 def differs(at: int, **parts: bytes) -> Trouble:
-    return Trouble(at, "the body", counts=True, request=REQUEST, parts=parts)
+    return Trouble(at, "the body", blame="copy", request=REQUEST, parts=parts)
 
 
 def is_given_up(three: Three) -> bool:

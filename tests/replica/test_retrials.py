@@ -116,7 +116,7 @@ async def test_copies_that_agree_go_on_and_who_differs_is_rebuilt(resumed: Three
         execute_anew(resumed, me, body)
     await until(lambda: resumed.troubles[THREE])
     (trouble,) = resumed.troubles[THREE]
-    assert (trouble.at, trouble.counts, trouble.request) == (4, True, b"")
+    assert (trouble.at, trouble.blame, trouble.request) == (4, "copy", b"")
     assert resumed.views[ONE].agreement.confirmed == resumed.views[TWO].agreement.confirmed == 4
     resumed.views[THREE].disown(4, b"", trouble.why)
     await until(lambda: all(view.rulings.halting for view in resumed.views.values()))
@@ -168,7 +168,7 @@ async def test_copies_are_held_to_what_they_answer_after_a_command_was_undone(un
     await until(lambda: all(view.agreement.confirmed == 3 for view in undone.views.values()))
     assert not any(undone.troubles.values())
     execute_without_the_first(undone, ONE, 401)
-    assert [(trouble.at, trouble.counts, trouble.undone) for trouble in undone.troubles[ONE]] == [(3, True, True)]
+    assert [(trouble.at, trouble.blame, trouble.undone) for trouble in undone.troubles[ONE]] == [(3, "copy", True)]
     assert (undone.troubles[ONE][0].why, undone.troubles[ONE][0].parts) == (IN_A_REPLAY, {})
 
 

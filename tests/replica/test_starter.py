@@ -124,7 +124,7 @@ async def test_a_contract_service_found_to_differ_while_it_was_away_does_not_ser
     end = contract.process.end
 
     async def told_meanwhile() -> None:
-        contract.majority.on_rebuild(Trouble(2, "the body", counts=True))
+        contract.majority.on_rebuild(Trouble(2, "the body", blame="copy"))
         await end()
 
     contract.process.end = told_meanwhile  # type: ignore[method-assign]

@@ -17,6 +17,10 @@ ONE, TWO, THREE = map(ReplicaId, (1, 2, 3))
 digest_of = AnswerDigest()
 
 
+def answer(status: int, body: bytes = b"") -> bytes:
+    return digest_of(Outcome(status, b"", body))
+
+
 class Three:
     """Replicas 1 to 3 over one log, which holds `length` commands of clients."""
 

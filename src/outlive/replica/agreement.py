@@ -9,8 +9,9 @@ only when the command is agreed and this copy gave the agreed answer: answers, r
     no answer can reach a majority any more             `on_split`: the service is not deterministic
 
 A command that failed with a 5xx at most copies may succeed in a replay. Such a copy is wrong, but it first executes on
-to the end of what is agreed, without telling anybody. That finds all such commands, and one rebuild leaves them out.
-`exemptions` lists all exceptions of that kind, and the table "A copy that differs" in ARCHITECTURE.md has the cases.
+to the end of what is agreed, without telling anybody. That finds all such commands, so that `omissions` needs few
+rebuilds to leave them out. `excuses` has the answers that no copy is held to. The table "A copy that differs" in
+ARCHITECTURE.md has all cases.
 
 An agreed answer never changes, unless an operator has its command set aside. For two majorities share a copy, and only
 one answer of each copy counts. A copy that is rebuilt and executes the same commands again is held to what it told
@@ -52,7 +53,6 @@ from outlive.replica.answers import (
     count_until_set_aside,
     excused,
     first_unheard_error,
-    is_made_good,
     matching_count,
     may_have_failed,
     of_other_requests,
@@ -60,14 +60,17 @@ from outlive.replica.answers import (
     told_by_majority,
     without_fields,
 )
-from outlive.replica.exemptions import Exemptions
+from outlive.replica.excuses import Excuses
 from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.notes import FOR_EVER, Electorate
+from outlive.replica.omissions import Omissions
 from outlive.replica.outvoted import outvoted
 from outlive.replica.peers import CODEC, Answers, AskAnswers, Peer, PeerChannel, decoded
 from outlive.types import Index, ReplicaId
 
 log = structlog.get_logger(room="replica")
+
+FAILS_AGAIN = "a request fails here, and the other copies have forgotten whether it succeeded there"
 
 
 class ReadLog(Protocol):
@@ -126,7 +129,8 @@ class Agreement:
         """Returns the first command from there on that the log says not to execute."""
         self.in_contract_state = False
         """The service keeps its own state and repeats no answer, so each one is written before the next command."""
-        self.exemptions = Exemptions()
+        self.excuses = Excuses()
+        self.omissions = Omissions()
         self.agreed = ledger.agreed_at_start
         """Everything up to here has an answer that a majority gave."""
         self.executed: Index = 0
@@ -147,6 +151,7 @@ class Agreement:
         """While a wrong copy executes on to find more to leave out: its first wrong answer, and where it stops."""
         self._differs_at: Index = 0
         """From this index on the service's answers do not count, and it is to be rebuilt; 0 if they all count."""
+        self._retried: set[Index] = set()
         self._peers: dict[ReplicaId, Peer] = {}
         self._told: Index = 0
         """The last digest that all peers were told."""
@@ -184,7 +189,7 @@ class Agreement:
     def restart(self, index: Index) -> None:
         """The service stands at `index`, as a snapshot has it, and executes again what comes after."""
         self.executed, self._differs_at, self._scanning = index, 0, None
-        self.exemptions.restart(index)
+        self.omissions.restart(index)
         if index > self.agreed:
             self._skip(index)  # no snapshot is kept before a majority stands behind it
         self._step()
@@ -219,16 +224,22 @@ class Agreement:
         elif not matching_count(digest, self._ledger.get(index)) or self._has_to_retry(index, digest):
             self._found_wrong(WrongAnswer(index, digest, self._ledger.get(index)))
         else:
-            self.exemptions.note_same_answer(index)
+            self._note_answer(index, digest, self._ledger.get(index))
 
     def _has_to_retry(self, index: Index, digest: bytes) -> bool:
         """Say whether this is the first 5xx here at a command whose answer most copies have forgotten.
 
-        They have stored its index, and would remember a failure that they had heard of. So it may be this copy's alone.
+        They have stored its index, and would remember a failure that they had heard of. So it may be this copy's alone,
+        and this copy is rebuilt once. A second 5xx is believed.
         """
         forgotten = self._ledger.first <= index and self._ledger.get(index) == UNKNOWN
-        in_doubt = self.in_contract_state and forgotten and any_server_error(digest)
-        return in_doubt and self.exemptions.decide_to_ask_again(index)
+        if not (self.in_contract_state and forgotten and any_server_error(digest)) or index in self.excuses:
+            return False
+        if index in self._retried:
+            log.warning(FAILS_AGAIN, index=index, hint="see whether the copies are equal")
+            return False
+        self._retried.add(index)
+        return True
 
     def disregard(self, index: Index) -> None:
         """Have this copy count as differing from `index` on, which is `executed` or the next: it is to be rebuilt."""
@@ -248,7 +259,7 @@ class Agreement:
 
     def refuse_if_answered(self, index: Index) -> None:
         """Raise LogsDiffer if a majority has answered a command that reports set aside: one of them is untrue."""
-        if self.exemptions.excused_until < index <= self.agreed and self.has_answer(index):
+        if self.excuses.last < index <= self.agreed and self.has_answer(index):
             what = f"most replicas have set command {index} aside, though a majority had answered it"
             raise outvoted(self._ledger.outvoted, what)
 
@@ -270,18 +281,18 @@ class Agreement:
 
     def said_503(self, index: Index) -> bool:
         """Say whether it is known that the answer to a command was 503, or a drill has it count so."""
-        return self._ledger.get(index) == SAID_503 or index in self.exemptions.skipped
+        return self._ledger.get(index) == SAID_503 or index in self.omissions.chosen_by_drill
 
     def excuse(self, first: Index, last: Index, *, lost: bool) -> None:
         """Hold copies only to the statuses from `first` to `last`, agreed now or later; not even that if `lost`."""
-        self.exemptions.excuse(first, last, lost=lost)
+        self.excuses.add(first, last, lost=lost)
         first, last = max(first, self._ledger.first), min(last, self.agreed)
         if first <= last:
             self._ledger.put(first, excused(self._ledger.run(first, last), lost=lost))
 
     def left_out(self, index: Index) -> bytes:
         """Return the agreed digest of a command that a replay has to leave out; nothing if it is to be executed."""
-        return self.exemptions.left_out(index, self._ledger.get(index))
+        return self.omissions.failure_for(index, self._ledger.get(index))
 
     def given(self, index: Index) -> bytes:
         """Return the answer that this copy stands by, to a command that is not agreed; nothing if it gave none."""
@@ -515,7 +526,7 @@ class Agreement:
         """Take the digests that follow as agreed, and hold all copies to them."""
         first = self.agreed + 1
         self.agreed += len(digests) // DIGEST_BYTES
-        digests = self.exemptions.binding(first, digests)
+        digests = self.excuses.binding(first, digests)
         own = self._ledger.run(first, self.agreed)
         if self.in_contract_state and (unheard := first_unheard_error(own, digests)) is not None:
             self.on_failed_elsewhere(first + unheard)
@@ -554,21 +565,24 @@ class Agreement:
         if self._differs_at and difference.at >= self._differs_at:
             return
         self._differs_at = difference.at
-        left_out = self.exemptions.decide_to_leave_out(*difference)
-        if (left_out or is_made_good(difference.agreed, difference.ours)) and self.executed < self.agreed:
+        self._note_answer(*difference)
+        if self.omissions.has_found(difference.at) and self.executed < self.agreed:
             self._scanning = difference, self.agreed
             self.on_wrong_past(difference.at)  # the sidecar may die before the rebuild
         else:
             self.on_wrong_answer(difference)
 
     def _scan_for_more(self, index: Index, digest: bytes) -> None:
-        """See what else this copy does that had failed at most copies, so that one rebuild is enough for all of it."""
+        """See what else this copy does that had failed at most copies, so that few rebuilds do for all of it."""
         if self._scanning is not None:
             difference, last = self._scanning
-            self.exemptions.decide_to_leave_out(index, digest, self._ledger.get(index))
+            self._note_answer(index, digest, self._ledger.get(index))
             if index >= last:
                 self._scanning = None
                 self.on_wrong_answer(difference)
+
+    def _note_answer(self, index: Index, ours: bytes, agreed: bytes) -> None:
+        self.omissions.note_answer(index, ours, agreed, excused=index in self.excuses)
 
     def _skip(self, index: Index) -> None:
         """Take everything up to `index` as agreed, though it is not known what the answers were.

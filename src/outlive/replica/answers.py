@@ -115,13 +115,13 @@ class AnswerDigest:
 
 def to_request(request_id: bytes, digest: bytes) -> bytes:
     """Return the digest of an answer to the request with this id."""
-    return digest if _code(digest) >= 500 else digest[:2] + request_id[:2] + digest[4:]
+    return digest if status_of(digest) >= 500 else digest[:2] + request_id[:2] + digest[4:]
 
 
 def differing_part(one: bytes, other: bytes, parts: Iterable[str]) -> str:
     """Say which part of two answers differs, given their digests, and the names of what one of them has."""
     if one[:2] != other[:2]:
-        return f"status {_code(one)}, not {_code(other)}"
+        return f"status {status_of(one)}, not {status_of(other)}"
     fields = ", ".join(name for name in parts if name not in ("status", "body"))
     field = f"a header field (among {fields})" if fields else "a header field"
     differing = [name for name, here in ((field, slice(4, 8)), ("the body", slice(8, 16))) if one[here] != other[here]]
@@ -136,24 +136,24 @@ def without_fields(digests: bytes) -> bytes:
     return bytes(rest)
 
 
-def status_of(digest: bytes) -> bytes:
-    """Return the part of a digest that tells the status."""
-    return digest[:_STATUS_BYTES]
+def status_of(digest: bytes) -> int:
+    """Return the status of an answer; 0 if it is UNKNOWN."""
+    return int.from_bytes(digest[:_STATUS_BYTES], "big")
 
 
 def surely_failed(digest: bytes) -> bool:
     """Say whether the service refused or failed; 502 may stand for an answer that was cut off after all was done."""
-    return _code(digest) >= 400 and _code(digest) != 502
+    return status_of(digest) >= 400 and status_of(digest) != 502
 
 
 def may_have_failed(digest: bytes) -> bool:
     """Say whether the command may have had no effect."""
-    return _code(digest) >= 400
+    return status_of(digest) >= 400
 
 
 def may_be_transient(agreed: bytes, ours: bytes) -> bool:
     """Say whether a copy did worse than the majority, as one does that is loading, locked, or out of room."""
-    theirs, status = _code(agreed), _code(ours)
+    theirs, status = status_of(agreed), status_of(ours)
     return theirs < 400 <= status or theirs < 500 <= status or status == 503 != theirs
 
 
@@ -162,14 +162,10 @@ def is_undone(agreed: bytes, ours: bytes, parts: Iterable[str]) -> bool:
 
     A form is answered with a redirect either way, to the login page if it was refused. `parts` name what `ours` has.
     """
-    if 300 <= _code(agreed) == _code(ours) < 400:
+    if 300 <= status_of(agreed) == status_of(ours) < 400:
         may_be_a_cookie = agreed[8:] == ours[8:] and "set-cookie" in map(str.lower, parts)
         return not may_be_a_cookie
-    return _code(agreed) < 400 and _code(ours) != _code(agreed)
-
-
-def _code(digest: bytes) -> int:
-    return int.from_bytes(status_of(digest), "big")
+    return status_of(agreed) < 400 and status_of(ours) != status_of(agreed)
 
 
 def any_server_error(digests: bytes) -> bool:
@@ -181,7 +177,7 @@ def any_server_error(digests: bytes) -> bool:
 
 def is_made_good(failure: bytes, answer: bytes) -> bool:
     """Say what `makes_good` does, of two digests."""
-    return makes_good(_code(failure), _code(answer))
+    return makes_good(status_of(failure), status_of(answer))
 
 
 def makes_good(agreed: int, ours: int) -> bool:
@@ -289,7 +285,7 @@ class Ledger:
 
     def server_errors(self, first: Index, last: Index) -> dict[Index, int]:
         """Return the statuses from `first` to `last` that are 5xx."""
-        statuses = ((index, _code(self.get(index))) for index in range(first, last + 1))
+        statuses = ((index, status_of(self.get(index))) for index in range(first, last + 1))
         return {index: status for index, status in statuses if status >= 500}
 
     def first_failure(self, first: Index) -> Index:

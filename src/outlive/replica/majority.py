@@ -13,7 +13,7 @@ import re
 from collections import deque
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import structlog
 
@@ -27,9 +27,9 @@ from outlive.replica.answers import (
     UNKNOWN,
     AnswerDigest,
     differing_part,
-    is_made_good,
     is_undone,
     may_be_transient,
+    status_of,
     surely_failed,
 )
 from outlive.replica.histories import Histories
@@ -65,16 +65,24 @@ class MajorityOptions(NamedTuple):
     """The service says at a ready path when it has loaded, so a 503 after that is meant for the command."""
 
 
+Blame = Literal["copy", "request", "nobody"]
+"""
+    copy      the majority gave another answer; only this counts towards giving the copy up
+    request   it had failed at most copies, and a later replay may leave it out (see `omissions`)
+    nobody    the copy holds a command that is set aside, may be loading, or can't repeat an answer that is not agreed
+"""
+
+
 class Trouble(NamedTuple):
     """Why this copy has to be rebuilt: it holds what the majority does not."""
 
     at: Index
     why: str
+    blame: Blame = "nobody"
     transient: bool = False
     """It may pass with time: the service failed or refused as one does that is loading, locked, or out of room."""
-    counts: bool = False
-    """Towards giving this copy up: the majority gave another answer. Not so if this copy holds a command that is set
-    aside or will be left out, or can't give its own earlier answer again."""
+    status: int = 0
+    """Of this copy's answer, if that is the trouble."""
     request: bytes = b""
     """The head of the request."""
     body: bytes = b""
@@ -85,10 +93,6 @@ class Trouble(NamedTuple):
     """Short hashes of the answer's parts."""
     time_ms: int = 0
     """Of the request."""
-    exempted: bool = False
-    """The request had failed at most copies, and the next replay goes otherwise for it (see `exemptions`)."""
-    said_503: bool = False
-    """This copy did, as a service does that is loading."""
 
 
 SET_ASIDE = "a command that was executed here is set aside"
@@ -218,7 +222,7 @@ class Majority:
         if outcome.status >= 500 and self._may_be_loading(index, answer, in_doubt=in_doubt):
             self.agreement.disregard(index)
             why = f"{outcome.status} soon after the start"
-            self.on_rebuild(Trouble(index, why, transient=True, said_503=answer == SAID_503))
+            self.on_rebuild(Trouble(index, why, transient=True, status=outcome.status))
             return
         if in_doubt and not self.agreement.differs:
             what = f"command {index} ({request_line(command.head)}) has status {outcome.status} now"
@@ -291,7 +295,7 @@ class Majority:
         """Return the commands after which all copies have to be the same."""
         if self.rulings.halting:
             return range(0)
-        return range(self.agreement.exemptions.excused_until + 1, self.agreement.confirmed + 1)
+        return range(self.agreement.excuses.last + 1, self.agreement.confirmed + 1)
 
     def _on_wrong_answer(self, difference: WrongAnswer) -> None:
         index, ours, agreed = difference
@@ -301,22 +305,24 @@ class Majority:
         answered = self.answered(index)
         command = None if answered is None or not answered.command.method else answered.command
         parts = {} if answered is None or command is None else self.digest_of.parts(answered.outcome)
-        exempted = is_made_good(agreed, ours) or bool(self.agreement.left_out(index))
         trouble = Trouble(
             index,
             IN_A_REPLAY if index in self.rulings.retrials else differing_part(ours, agreed, parts),
+            blame=self._blame_for(index),
             transient=may_be_transient(agreed, ours),
-            # Where nothing is agreed yet, it is only its own earlier answer that this copy can't give again.
-            counts=index <= self.agreement.agreed and not exempted,
+            status=status_of(ours),
             # The old statuses after a request that an operator took back are gone, so any difference may be a loss.
             undone=is_undone(agreed, ours, parts) or self.rulings.is_operator_set_aside(index),
             parts=parts,
-            exempted=exempted,
-            said_503=ours == SAID_503,
         )
         if command is not None:
             trouble = trouble._replace(request=command.head, body=command.body, time_ms=command.time_ms)
         self.on_rebuild(trouble)
+
+    def _blame_for(self, index: Index) -> Blame:
+        if self.agreement.omissions.has_found(index):
+            return "request"
+        return "copy" if index <= self.agreement.agreed else "nobody"
 
     def disown(
         self,

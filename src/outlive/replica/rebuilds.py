@@ -43,16 +43,16 @@ class Rebuilds:
         """Decide what follows from one more difference, and return why the copy is rebuilt."""
         if not self.pause:
             self._failing_since = now
-        why = trouble.why
+        why, counts = trouble.why, trouble.blame == "copy"
         if trouble.transient and self.pause < limits.LOADING_SECONDS_MAX:
             self._wait_longer(now)
-            why += UNLESS + LOADING if trouble.counts else LOADING
-        elif trouble.counts and self._is_one_too_many(trouble):
+            why += UNLESS + LOADING if counts else LOADING
+        elif counts and self._is_one_too_many(trouble):
             why = self._give_up(trouble)
         else:
-            self._in_a_row += trouble.counts
+            self._in_a_row += counts
             self._majority.had_time_to_load |= trouble.transient  # no service loads for this long
-        if trouble.counts:
+        if counts:
             self._last = trouble
         named = f" ({request_line(trouble.request)})" if trouble.request else ""
         return f"command {trouble.at}{named}: {why}"

@@ -216,9 +216,9 @@ class Recovery:
 
     def _judge(self, trouble: Trouble) -> str:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
-        if trouble.exempted:
+        if trouble.blame == "request":
             self._blame_request()
-        elif trouble.said_503 and self._rebuilds.pause < limits.LOADING_SECONDS_MAX:
+        elif trouble.status == 503 and self._rebuilds.pause < limits.LOADING_SECONDS_MAX:
             self._reset_restore_counts()  # or a sound snapshot is given up before the service had its time to load
         return self._rebuilds.judge(trouble, self._loop.time())
 
@@ -417,7 +417,7 @@ class Recovery:
         if first < last or said_503:
             self._applier.alone_until = max(self._applier.alone_until, last)
         if first == last and said_503 and alone:
-            agreement.exemptions.note_no_answer(first)
+            agreement.omissions.note_no_answer(first)
             self._blame_request()
 
     def _blame_request(self) -> None:

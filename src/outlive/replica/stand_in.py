@@ -37,9 +37,9 @@ from outlive.replica.answers import AnswerDigest, makes_good, without_fields
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applied, Applier
 from outlive.replica.difference import Difference, first_difference
 from outlive.replica.drivers import StateDriver
-from outlive.replica.exemptions import LEFT_OUT_SINGLY
 from outlive.replica.letters import request_line
 from outlive.replica.majority import Majority
+from outlive.replica.omissions import ONE_BY_ONE_MAX, choose
 from outlive.replica.options import CopyOptions
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import Restorer
@@ -54,7 +54,7 @@ from outlive.wire import decode_batch
 
 ALONE = ReplicaId(0)
 INCOMPLETE = f"{MISSING_STATE}, a read that changes state, or copies that had parted before"
-REPLAYS_MAX = 8 + LEFT_OUT_SINGLY
+REPLAYS_MAX = 8 + ONE_BY_ONE_MAX
 NO_END = f"a second copy of the service fails other requests in each of {REPLAYS_MAX} replays"
 RESTARTED = "the living copy was restarted meanwhile, and has forgotten which requests failed"
 INDEX_NOT_STORED = "the last command did not store its index, and a read may have raised the living copy's index"
@@ -252,7 +252,7 @@ class StandIn:
         lane.watch(self._service)
         alone = options.majority._replace(wait=False, first_life=True)
         majority = Majority(ALONE, past, Nobody(), room / "answers", lambda: facts.time_ms, lambda: b"", alone)
-        majority.agreement.exemptions.skipped = left_out
+        majority.agreement.omissions.chosen_by_drill = left_out
         applier = Applier(past, lane, majority, options.pipeline, facts.membership)
         end = last.index
         # It stands still on coming to a stop, and is held if it starts at the end. `until` is the inquest's to set.
@@ -421,14 +421,8 @@ async def _like_living(
         made_good = {at for at in living if makes_good(_status(living, at), _status(replay.outcomes, at))} - left_out
         if not (made_good and differs(replay.state)):
             return replay
-        left_out |= _next_left_out(made_good, left_out, living)
+        left_out |= choose({at: _status(living, at) for at in made_good}, (_status(living, at) for at in left_out))
     raise Misbehaviour(NO_END)
-
-
-def _next_left_out(made_good: set[Index], left_out: frozenset[Index], living: Mapping[Index, Outcome]) -> set[Index]:
-    """One failure may have come of another. So go as `exemptions` does: all 503s, a few singly, and then the rest."""
-    goes_singly = sum(_status(living, at) != 503 for at in left_out) < LEFT_OUT_SINGLY
-    return {at for at in made_good if _status(living, at) == 503} or ({min(made_good)} if goes_singly else made_good)
 
 
 async def _wrong_write(

@@ -1,0 +1,116 @@
+"""Which commands a replay leaves out, so that a rebuilt copy comes to the same state as the living ones.
+
+A request may fail for a reason of the moment, such as a locked file, and its client is told so. In a replay the file is
+free, and the request would take effect. So a copy notes each agreed failure that goes otherwise in its replay. It is
+rebuilt, and the next replay passes over that command and stands by the agreed failure.
+
+Not all of them can be left out at once, for one failure may have come of another:
+
+    command           agreed                          first replay    second replay
+    7  create order   500, a file was locked          201             left out
+    8  pay for it     500, after counting the try     200             500 as agreed, and the try is counted
+    9  anything       503                             200             left out
+
+Had 8 been left out together with 7, this copy would lack the counted try. So only 7 is, and 8 is judged by the next
+replay. 9 need not wait, since a service that answers 503 has changed nothing. `choose` has the whole rule.
+
+Nothing here is on disk: a replay finds it again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from itertools import takewhile
+from typing import NamedTuple
+
+import structlog
+
+from outlive.replica.answers import SAID_503, is_made_good, may_have_failed, status_of, surely_failed
+from outlive.types import Index
+
+log = structlog.get_logger(room="replica")
+
+LEFT_OUT = "a command that failed at most copies is left out here: what it changed before it failed is missing"
+ONE_BY_ONE_MAX = 3
+"""So many failures after a snapshot get a replay each. A locked database fails hundreds, so the rest share one."""
+
+
+def choose(found: Mapping[Index, int], left_out: Iterable[int]) -> set[Index]:
+    """Return which of the failures that went otherwise in a replay are left out of the next. The others have to wait.
+
+    `found` has their agreed statuses, and `left_out` those of the commands that are left out already.
+    """
+    unavailable = {index for index, status in found.items() if status == 503}
+    # What follows a 503 that this replay has executed may rest on that.
+    earlier = list(takewhile(lambda index: index not in unavailable, sorted(found)))
+    goes_one_by_one = sum(status != 503 for status in left_out) < ONE_BY_ONE_MAX
+    return unavailable | set(earlier[:1] if goes_one_by_one else earlier)
+
+
+class Finding(NamedTuple):
+    """An agreed failure that went otherwise in a replay."""
+
+    agreed_status: int
+    may_be_accident: bool
+    """It did not succeed here either. That may be this copy's own trouble, so it has to happen twice."""
+
+
+class Omissions:
+    """The commands that one copy leaves out. A replay notes its findings, and `restart` decides on them."""
+
+    def __init__(self) -> None:
+        self.chosen_by_drill: frozenset[Index] = frozenset()
+        """Only in a stand-in, which has no agreed answers to go by: the drill decides for it."""
+        self._found: dict[Index, Finding] = {}
+        self._found_before: set[Index] = set()
+        """Findings that may have been accidents, and were given one more replay."""
+        self._left_out: dict[Index, int] = {}
+        """With the status of the failure."""
+
+    def failure_for(self, index: Index, agreed: bytes) -> bytes:
+        """Return the failure that stands for a command which is left out; nothing if it is to be executed.
+
+        A failure may have been this copy's earlier answer, and not agreed yet. If the majority then gave another
+        status, the command is executed after all.
+        """
+        if index in self.chosen_by_drill:
+            return SAID_503  # any failure will do: a drill compares no status of a failure
+        return agreed if self._left_out.get(index) == status_of(agreed) else b""
+
+    def note_answer(self, index: Index, ours: bytes, agreed: bytes, *, excused: bool) -> None:
+        """Take what this copy answered to a command that has an answer on record.
+
+        agreed                      here                   it is left out
+        anything                    the same               no, and an earlier accident is forgotten
+        5xx, but not 502            success                yes
+        5xx, but not 502            4xx                    the second time
+        503                         another 5xx            the second time
+        a failure that is excused   any other status       yes, or only some copies would execute it
+        anything else               anything               no: this copy differs
+        """
+        status = status_of(agreed)
+        if ours == agreed:
+            self._found_before.discard(index)
+        elif is_made_good(agreed, ours):
+            self._found[index] = Finding(status, may_be_accident=may_have_failed(ours))
+        elif excused and surely_failed(agreed) and status_of(ours) not in (0, status):  # 0: it is forgotten
+            self._found[index] = Finding(status, may_be_accident=False)
+
+    def note_no_answer(self, index: Index) -> None:
+        """Learn that the service ended or hung at an agreed 503. It is left out the second time."""
+        self._found[index] = Finding(503, may_be_accident=True)
+
+    def has_found(self, index: Index) -> bool:
+        """Say whether the present replay has a finding at this command, so that a later one may leave it out."""
+        return index in self._found
+
+    def restart(self, start: Index) -> None:
+        """Decide on the findings of the last replay. The next one begins after the command at `start`."""
+        found, self._found = self._found, {}
+        statuses = {index: finding.agreed_status for index, finding in found.items()}
+        for index in sorted(choose(statuses, (status for at, status in self._left_out.items() if at > start))):
+            if found[index].may_be_accident and index not in self._found_before:
+                self._found_before.add(index)
+            else:
+                self._left_out[index] = statuses[index]
+                log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
