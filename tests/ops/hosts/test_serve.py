@@ -21,6 +21,7 @@ from tests.ops.conftest import Outlive
 
 from outlive.config import HostConfig, RunConfig
 from outlive.errors import IdentityRefused
+from outlive.ops import client
 from outlive.ops.hosts.serve import Host
 from outlive.storage import Identity
 from outlive.storage.lmdb import LmdbStore
@@ -77,8 +78,8 @@ def hosts(new_hosts: Hosts, outlive: Outlive) -> Hosts:
     """Three that are ready, and have counted to 1."""
     new_hosts.start(1, 2, 3)
     assert outlive("wait", "--admin", new_hosts.url(1, 1901), "--timeout", "60").code == 0
-    with Client(new_hosts.url(2)) as client:
-        assert client.ask("POST", "/integer", INCREMENT).value == 1
+    with Client(new_hosts.url(2)) as front:
+        assert front.ask("POST", "/integer", INCREMENT).value == 1
     return new_hosts
 
 
@@ -103,6 +104,17 @@ def test_a_host_that_lost_its_disk_gets_a_new_number_and_the_state(hosts: Hosts,
     with Client(hosts.url(2, 1902)) as probes:
         assert [probes.ask("GET", path).status for path in ("/readyz", "/status", "/members")] == [200, 404, 404]
         assert b"state: ready" in probes.ask("GET", "/readyz?verbose").body
+
+
+@pytest.mark.slow
+def test_a_newcomer_that_died_keeps_nobody_out_for_ever(hosts: Hosts, outlive: Outlive) -> None:
+    wish = {"add": {"replica": 4, "address": f"{hosts.net}.4:1910"}}
+    client.ask(hosts.url(2, 1901) + "/members", method="POST", body=wish, fields={"If-Match": '"0"'})
+    hosts.kill(1, disk=True)
+    hosts.start(1, LOST_AFTER="2")
+    hosts.says(1, "r4 began to join before this host, and gives no answer")
+    eventually(lambda: names(hosts, outlive) == ["r2", "r3", "r5"], 30, "r5 has taken the place of both")
+    assert read(hosts.url(1)).value == 1
 
 
 @pytest.mark.slow
@@ -170,6 +182,10 @@ def test_a_founder_that_missed_all_requests_takes_no_other_version_and_names_a_n
     hosts.kill(3)
     hosts.start(3, NAME=f"{hosts.net}.4", HOSTS=f"{hosts.net}.4")
     hosts.says(3, "the others know this disk by another address")
+    hosts.kill(3)
+    hosts.start(3, NAME=f"{hosts.net}.2")
+    hosts.says(3, f"error: these are the settings of {hosts.net}.2, which is another host")
+    assert hosts.processes[3].wait(30) == 2
     hosts.kill(3)
     hosts.start(3)
     writer.assert_counted(read(hosts.url(3)).value)

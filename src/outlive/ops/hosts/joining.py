@@ -12,16 +12,48 @@ old number, and two such must never found a second cluster. So the host asks the
 from __future__ import annotations
 
 import secrets
+import time
 from collections.abc import Sequence
 
+import structlog
+
 from outlive import limits
+from outlive.addresses import split_address
 from outlive.errors import Misuse
 from outlive.ops.hosts.others import NEW_SETTINGS, OTHER_CLUSTER, Others, Row
 from outlive.ops.hosts.seat import Seat
 from outlive.ops.hosts.settings import BY_FILES, how_to_accept
 
+log = structlog.get_logger(room="hosts")
 
-async def try_to_join(seat: Seat, me: str, hosts: Sequence[str], others: Others) -> Seat:
+
+class EarlierNewcomer:
+    """A member that began to join before this host. One joins at a time, so a dead one would keep all others out."""
+
+    def __init__(self, others: Others, lost_after: float) -> None:
+        self._others = others
+        self._lost_after = lost_after
+        self._silent_since: dict[int, float] = {}
+
+    async def remove_if_lost(self, at: Row, own_address: str) -> Row:
+        """Return the members as the host `at` has them, but for a lost one. Raises OutliveError until it is lost.
+
+        That is safe even if it lives: it has no vote, and the change is refused if it got one meanwhile.
+        """
+        members: Row = at["members"]
+        learners = (one for one in members["members"] if one["role"] == "learner" and one["address"] != own_address)
+        learner = next(learners, None)
+        if learner is None or "seat" in (await self._others.rows([split_address(learner["address"])[0]]))[0]:
+            self._silent_since.clear()
+            return members
+        if time.monotonic() - self._silent_since.setdefault(learner["replica"], time.monotonic()) < self._lost_after:
+            what = f"{learner['name']} began to join before this host, and gives no answer"
+            raise Misuse(what, f"start it, or it is removed after {self._lost_after:g} s")
+        log.warning("removes a lost newcomer", member=learner["name"], at=learner["address"])
+        return await _change(at["host"], members, {"remove": {"replica": learner["replica"]}}, self._others)
+
+
+async def try_to_join(seat: Seat, me: str, hosts: Sequence[str], others: Others, earlier: EarlierNewcomer) -> Seat:
     """Return the seat of a member. Raises OutliveError if it is too early; then it is safe to try again."""
     rows = await others.rows(hosts)
     _refuse_strangers(seat, me, rows)
@@ -36,7 +68,9 @@ async def try_to_join(seat: Seat, me: str, hosts: Sequence[str], others: Others)
     if not leaders:
         raise Misuse("the cluster has no leader that could take this host in", "start a majority of its hosts")
     newest = max(leaders, key=lambda row: (row["members"]["version"], row["role"] == "leader"))
-    return await _replace(seat, others.peer_address(me), newest, others)
+    address = others.peer_address(me)
+    members = await earlier.remove_if_lost(newest, address)
+    return await _replace(seat, address, newest | {"members": members}, others)
 
 
 def was_removed(seat: Seat, rows: Sequence[Row]) -> bool:

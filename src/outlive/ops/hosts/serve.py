@@ -19,7 +19,7 @@ from outlive import __version__
 from outlive.addresses import join_address, split_address
 from outlive.config import RunConfig, SidecarConfig, data_directory
 from outlive.durable import fsync_path, remove_tree, replace_file
-from outlive.errors import IdentityRefused, OutliveError, StorageBroken
+from outlive.errors import IdentityRefused, Misuse, OutliveError, StorageBroken
 from outlive.intercept.server import HttpServer
 from outlive.ops import checks, ports
 from outlive.ops.checks import Finding
@@ -57,6 +57,7 @@ class Host:
         self._run = run
         self._data = data_directory(run) / "data"
         self._others = Others(run)
+        self._earlier = joining.EarlierNewcomer(self._others, run.host.lost_after)
         self._pods = Pods(run.host) if run.host.stateful_set else None
         self._hosts = run.host.hosts
         """Who is asked until the members are known."""
@@ -111,21 +112,30 @@ class Host:
             await self._try_to_join()
         if not self._facts["accepted"] and settings.has_changed(self._served, self._data):
             await self._wait_until_unused()
-        known_as = split_address(self._seat.peers[str(self._seat.replica)])[0]
-        if known_as != self._run.host.name:
-            hint = MOVED + seats.how_to_rejoin(self._data)
-            log.error("the others know this disk by another address", member=self._seat.replica, at=known_as, hint=hint)
+        await self._check_address()
         config = settings.sidecar_config(self._run, self._layout, self._seat, self._served)
         with _on_disk(self._data):
             settings.record(self._served, self._data)
             replace_file(self._data.with_name("sidecar.toml"), dump(config).encode(), 0o600)  # for `members rescue`
         return config
 
+    async def _check_address(self) -> None:
+        """Raise Misuse if this server was given another's archive. It would pass for that one, by its certificate."""
+        name, known_as = self._run.host.name, split_address(self._seat.peers[str(self._seat.replica)])[0]
+        if name == known_as:
+            return
+        (row,) = await self._others.rows([name])
+        if "seat" in row and row["seat"]["token"] != self._seat.token:
+            what = f"these are the settings of {name}, which is another host; this disk is that of {known_as}"
+            raise Misuse(what, "unpack this server's own archive, or set host.name right")
+        hint = "see that it has its own archive; else " + MOVED + seats.how_to_rejoin(self._data)
+        log.error("the others know this disk by another address", member=self._seat.replica, at=known_as, hint=hint)
+
     async def _try_to_join(self) -> None:
         try:
             if self._pods is not None:
                 self._hosts = await self._pods.hosts()
-            seat = await joining.try_to_join(self._seat, self._run.host.name, self._hosts, self._others)
+            seat = await joining.try_to_join(self._seat, self._run.host.name, self._hosts, self._others, self._earlier)
             if self._pods is not None and seat.replica == 1:  # it is about to found the cluster
                 await self._pods.refuse_resting_claims(len(seat.founders))
         except OutliveError as error:
