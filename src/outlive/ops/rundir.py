@@ -80,7 +80,8 @@ class ClusterInfo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     snapshots_doubted: bool = False
     """A restore, or a drill, failed in the last run."""
     may_have_migrated: bool = False
-    """The version that ran last gave out another state than it was restored with, or that could not be checked."""
+    """The version that ran last may have served another state than the newest snapshot's: it gave out another, went
+    back to an older snapshot of its own, or could not be checked."""
     left_at: int | None = None
     """In a `before-N`: the index of the last request when another version took over."""
     contract: bool = False
@@ -356,8 +357,8 @@ class RunDirectory:
         """
         if cluster.may_have_migrated and self._earlier_version(cluster) not in (None, version.digest):
             raise IdentityRefused(
-                "the last version may have migrated the state, but took no write and so no snapshot: this one would get"
-                f" the state from before that - {self.path}",
+                "the last version may have migrated the state or rolled it back, but took no write and so no snapshot:"
+                f" this one would get the state from before that - {self.path}",
                 "run the last version, write once, and stop it; if this one takes the older state, add --keep-log",
             )
 

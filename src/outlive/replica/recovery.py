@@ -160,23 +160,37 @@ class Recovery:
 
     async def _cycle(self) -> None:
         """From a service to be started up to its end."""
-        pause, began_at = limits.BACKOFF_SECONDS_MIN, self._loop.time()
+        began_at = self._loop.time()
+        await self._start_service()
+        if why := await self._why_not_replay():
+            log.info("service is started again before its replay", why=why)
+            return
+        await self._replay_and_serve(began_at)
+
+    async def _start_service(self) -> None:
+        """Return once a service stands at a known index, and has had its time to load."""
+        pause = limits.BACKOFF_SECONDS_MIN
         while not await self.starter.start():
             await asyncio.sleep(pause)
             pause = min(2 * pause, limits.BACKOFF_SECONDS_MAX)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._rebuilds.pause):
                 await self._service.wait_ended()
+
+    async def _why_not_replay(self) -> str:
+        """Read the log to its end, and say what speaks against the state that the service was started with."""
         while not self._majority.ahead.caught_up:
             if self.starter.overtaken.is_set() or self._ordering.base.slot > self._applier.point:
-                return  # the log begins later by now: only a snapshot leads on
+                return "a snapshot leads further"
             await asyncio.sleep(limits.BACKOFF_SECONDS_MIN)
+        if self._mode == "contract" and self._majority.wrong.at:
+            return "it has brought a state along that differs from the majority's"
+        return "the log speaks against its state" if self._majority.agreement.differs else ""
+
+    async def _replay_and_serve(self, began_at: float) -> None:
+        """Return once the service has to be rebuilt."""
         while not self._troubles.empty():
             self._troubles.get_nowait()  # it was about the service that is gone
-        if self._mode == "contract" and self._majority.wrong.at:
-            return  # a trouble with such a service lasts, since it has brought its state along
-        if self._majority.agreement.differs:
-            return  # the log that was just read speaks against this start
         if self.heartbeat is not None:
             self.heartbeat.reset()
         self._enter("replaying")
