@@ -30,7 +30,7 @@ ME = ReplicaId(1)
 POISON = Call(b"POST", b"POST /poison?token=secret HTTP/1.1\r\nHost: app\r\nContent-Length: 8\r\n", b"password")
 HARMLESS = Call(b"POST", b"POST /orders HTTP/1.1\r\nHost: app\r\nContent-Length: 3\r\n", b"tea")
 
-NOTHING = {"dead_letters": 0, "undecided": 0, "ends_later": False, "writes_refused": None}
+NOTHING = {"dead_letters": 0, "undecided": 0, "ends_later": False, "had_failed": False, "writes_refused": None}
 
 
 @pytest.fixture(autouse=True)

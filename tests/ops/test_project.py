@@ -76,6 +76,7 @@ def test_what_is_no_part_of_the_service_is_left_out(project: Path) -> None:
 
 def test_what_decides_how_the_service_behaves_has_a_digest(project: Path) -> None:
     write(project, ".env", ".idea/workspace.xml", "web/.next/build", "node_modules/express/index.js")
+    write(project, ".app.py.swp", "app.py~", "data/#notes#", ".#app.py", "data/.DS_Store")
     before = Project(project, large=False).copy(project.parent / "copy")
     assert before.keys() == {".env", "app.py", "data/todo.db"}
     (project / "app.py").write_text("other")

@@ -212,3 +212,4 @@ def test_an_answered_command_that_ends_the_service_later_is_not_called_undecided
     (alone,) = view.troubles([stuck, READY | {"applied": 4}])
     assert alone.startswith("r2 can't go on: the service ends soon after command 5, which was answered; mend")
     assert "is in the state of r1;" in view.troubles([stuck, READY | {"applied": 5}])[0]
+    assert view.troubles([stuck | {"had_failed": True}])[0].endswith("or `outlive deadletter drop 5`")

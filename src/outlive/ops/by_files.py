@@ -156,6 +156,7 @@ class ByFiles:
             "dead_letters": 0,
             "undecided": 0,
             "ends_later": False,
+            "had_failed": False,
             "writes_refused": None,
             "snapshots": None,
             **dict.fromkeys(("in_flight", "sessions", "tunnels", "submitted", "proposed", "executed"), 0),

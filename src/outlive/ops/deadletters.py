@@ -59,6 +59,7 @@ class DeadLetters:
             "dead_letters": len(letters),
             "undecided": self._awaits_operator,
             "ends_later": self._rulings.fatal is not None,
+            "had_failed": self._applier.majority.agreement.has_server_error(self._awaits_operator),
             "writes_refused": None if halt is None else halt.why,
         }
 

@@ -39,8 +39,8 @@ WORK = "work"
 """A replica's working copy of replicated files, beside the place of its service."""
 LINKED = frozenset({".venv", "venv", "node_modules"})
 ABSOLUTE = re.compile(r"(?<![\w.}-])(?<!:/)(?:/[\w.-]+)+")
-HIDDEN = re.compile(r"(?:^|/)\.[^/]*/")
-"""Found in the name of what lies in a hidden directory."""
+NOT_COMPARED = re.compile(r"(?:^|/)(?:\.[^/]*/|(?:[^/]+~|#[^/]+#|\.#[^/]+|\.[^/]+\.sw[o-p]|\.DS_Store)$)")
+"""Found in the name of what lies in a hidden directory, and of an editor's backup, lock or swap file."""
 LEFT_OUT = re.compile(rf"\.git|{CACHE.pattern}")
 
 PTH_FILES = "lib/python*/*-packages/*.pth"
@@ -98,8 +98,8 @@ class Project:
     def copy(self, to: Path) -> dict[str, str]:
         """Copy it to `to`, which is replaced, and return digests of what decides how the service behaves, by name.
 
-        Libraries are not among them, nor our settings, nor what editors and tools keep in hidden directories. Raises
-        Misuse when a file can't be read.
+        Libraries are not among them, nor our settings, nor what editors and tools leave behind. Raises Misuse
+        when a file can't be read.
         """
         remove_tree(to)
         to.mkdir()
@@ -122,7 +122,7 @@ class Project:
                 shutil.copymode(source, copy)  # only now: it may forbid to write there
         except OSError as error:
             raise _unreadable(error) from error
-        return {name: digest for name, digest in digests.items() if name != PROJECT_FILE and not HIDDEN.search(name)}
+        return {name: one for name, one in digests.items() if name != PROJECT_FILE and not NOT_COMPARED.search(name)}
 
     def variables(self, ours: Mapping[str, str], place: str, program: str) -> dict[str, str]:
         """Return what is different in the environment of a copy of the service, `program`, that runs in `place`."""

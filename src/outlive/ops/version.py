@@ -60,7 +60,10 @@ class Version(msgspec.Struct, frozen=True):
         names = self.files.keys() | other.files.keys()
         changed = sorted(name for name in names if self.files.get(name) != other.files.get(name))
         more = f" and {len(changed) - NAMES_MAX} more" if len(changed) > NAMES_MAX else ""
-        named = ", ".join(changed[:NAMES_MAX])
+        marks = dict.fromkeys(names - self.files.keys(), " (new)") | dict.fromkeys(
+            names - other.files.keys(), " (gone)"
+        )
+        named = ", ".join(name + marks.get(name, "") for name in changed[:NAMES_MAX])
         return f"{named}{more} changed since {since}"
 
 

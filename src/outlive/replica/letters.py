@@ -51,7 +51,7 @@ _WHY = {
     "silent": "The request took longer than it may, and was set aside",
     "operator": "The request was set aside by an operator",
     "alone": "One copy can't give the agreed answer to the request any more, and stays away",
-    "ends later": "The service ends each time soon after it has answered the request",
+    "ends later": "The service ends each time it executes the request again, at once or soon after",
 }
 _LIKELY = {"set-cookie": "random session ids", "location": "random ids", "etag": "times or random ids"}
 
