@@ -26,7 +26,7 @@ from outlive.replica.difference import (
     WHOLE,
     Difference,
     differences,
-    gravest_difference,
+    gravest_differences,
     likely_cause,
 )
 from outlive.replica.drivers import DirectoryDriver
@@ -314,7 +314,5 @@ def test_in_text_the_first_words_that_differ_tell_it(pair: Pair) -> None:
 
 def test_a_loss_is_named_before_what_was_added(tmp_path: Path) -> None:
     store = SnapshotStore(tmp_path, CLUSTER)
-    given, back = made(store, 1, b'{"links": [1]}'), made(store, 2, b'{"items": []}')
-    found = gravest_difference(given, back, tmp_path, ())
-    assert found is not None
-    assert (found.where, found.only_in) == ("/links", "one")
+    given, back = made(store, 1, b'{"links": [1], "tags": []}'), made(store, 2, b'{"items": []}')
+    assert [place.where for place in gravest_differences(given, back, tmp_path, ())] == ["/links", "/tags"]

@@ -8,9 +8,11 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from tests.e2e.harness import Cluster, PersistentClient, eventually
+from tests.e2e.harness import Client, Cluster, PersistentClient, eventually
 from tests.e2e.test_deadletters import deadletter, letters
 from tests.services.harness import WRITES_PER_SECOND, Gap, Load, Services, node_modules, rebuild, states
+
+from outlive.replica.fatal_reads import HELD_BACK
 
 CALL_SECONDS = 5.0
 """What one call may take, by default."""
@@ -93,6 +95,28 @@ def test_one_that_ends_the_service_after_its_answer_is_left_to_the_operator(serv
     (orders, *_) = states(shop, "/orders")
     assert isinstance(orders, list)
     assert sorted(orders) == sorted([*early, *late])
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(180)
+def test_a_read_that_ends_the_service_after_its_answer_is_not_repeated_for_ever(services: Services) -> None:
+    """It is a sample read, so checkpoints and restores send it."""
+    project = services.project("node/orders.js")
+    (project / "node_modules").symlink_to(node_modules())
+    shop = services.start(("node", "orders.js"), "--snapshot", "http", "--snapshot-entries", "6", project=project)
+    with Client(shop.urls()[0]) as client:
+        assert client.ask("GET", "/report").status == 200
+    mails: list[str] = []
+
+    def all_hold_it_back() -> bool:
+        mails.append(f"{len(mails)}@shop")
+        order(shop, mails[-1])
+        return shop.log().count(HELD_BACK) >= 3
+
+    eventually(all_hold_it_back, 90, "each copy has named the read")
+    assert "GET /report" in shop.log().partition(HELD_BACK)[2].splitlines()[0]
+    shop.settled()
+    assert states(shop, "/orders") == [mails] * 3
 
 
 def order(shop: Cluster, mail: str) -> int:

@@ -70,7 +70,7 @@ class Child:
             while not self._stopping.is_set():
                 started = time.monotonic()
                 self.exit_code = await self._run_once(pipe)
-                if self._stopping.is_set() or self.exit_code in FINAL_CODES:
+                if self._stopping.is_set() or self.exit_code in FINAL_CODES or not self._config.exists():
                     break
                 if time.monotonic() - started >= limits.BACKOFF_RESET_SECONDS:
                     wait = limits.BACKOFF_SECONDS_MIN

@@ -121,10 +121,18 @@ def _before_start(run: RunConfig) -> list[Finding]:
     return found
 
 
+def _state_of(row: view.Row) -> Finding:
+    hint = "its directory is gone" if row.get("lost_directory") else "its log says why"
+    return finding(row["name"], row["state"], hint, ok=row["state"] == "ready", otherwise="failure")
+
+
 def _living(run: RunConfig, at: Listener) -> list[Finding]:
-    rows, hint = _cluster(at)["replicas"], "its log says why"
-    found = [finding(row["name"], row["state"], hint, ok=row["state"] == "ready", otherwise="failure") for row in rows]
-    found += [Finding("cluster", "failure", trouble, "see the log") for trouble in view.troubles(rows)]
+    rows = _cluster(at)["replicas"]
+    found = [*map(_state_of, rows)]
+    # A trouble that names a command has its own way out.
+    found += [
+        Finding("cluster", "failure", one, "" if "`outlive " in one else "see the log") for one in view.troubles(rows)
+    ]
     found += [Finding("cluster", "warning", doubt, "look into it now") for doubt in view.doubts(rows)]
     if not any("seat" in row for row in rows):
         return [*found, *checks.of_machine(run)]

@@ -29,7 +29,7 @@ from outlive.ops.mounts import show_home
 from outlive.ops.rundir import CLUSTER_NAME
 from outlive.ops.version import Stopped
 from outlive.replica.cross_check import cross_check
-from outlive.replica.difference import gravest_difference
+from outlive.replica.difference import gravest_differences
 from outlive.replica.drill import WORK, copied_errors, copied_log
 from outlive.replica.read_back import GIVEN_BACK
 from outlive.replica.stand_in import DrillReport, StandIn, carry_out, not_taken_back
@@ -74,8 +74,8 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path) -> DrillRepo
     given = SnapshotStore(work, config.cluster).held
     if job == "read-back":
         back = SnapshotStore(work / GIVEN_BACK, config.cluster).held[0]
-        lost = gravest_difference(given[0], back, stand_in.room(), config.snapshot.ignore)
-        return not_taken_back(lost) if lost else DrillReport("passed")
+        lost = gravest_differences(given[0], back, stand_in.room(), config.snapshot.ignore)
+        return not_taken_back(lost[0], more=len(lost) - 1) if lost else DrillReport("passed")
     if job == "cross-check":
         return await _cross_checked(stand_in, given, Stopped(work.parents[1], compose.identity(config)))
     end, start = given  # newest first

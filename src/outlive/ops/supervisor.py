@@ -210,7 +210,7 @@ class Supervisor:
         """Put a newcomer on record, and return its settings."""
         peers = {key: address for config in self.configs.values() for key, address in config.peers.items()}
         self._directory.vacate(f"r{number}")
-        each = ports.pick()
+        each = ports.for_newcomer(self._run, number)
         config = sidecar_config(
             self._run,
             number,

@@ -99,10 +99,10 @@ def first_difference(one: Snapshot, other: Snapshot, room: Path, ignored: Sequen
     return next(_not_ignored(one, other, room, ignored), None)
 
 
-def gravest_difference(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> Difference | None:
-    """Return the first place that `other` has lost, else the first that differs. What is added looks harmless."""
-    found = itertools.islice(_not_ignored(one, other, room, ignored), _WEIGHED_MAX)
-    return min(found, key=lambda place: place.only_in != "one", default=None)
+def gravest_differences(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> list[Difference]:
+    """Return the first places that `other` has lost, else the first that differ. What is added looks harmless."""
+    found = [*itertools.islice(_not_ignored(one, other, room, ignored), _WEIGHED_MAX)]
+    return [place for place in found if place.only_in == "one"] or found
 
 
 def _not_ignored(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> Iterator[Difference]:

@@ -44,7 +44,7 @@ class ReadBack(NamedTuple):
 
     async def check(self, snapshot: Snapshot) -> Doubt | None:
         """Say why the service that has just started may not hold the snapshot's state."""
-        self.samples.hear(sample.head for sample in snapshot.manifest.samples)  # or the next one would have none
+        self.samples.inherit(snapshot)
         try:
             same = await asyncio.to_thread(_has_same_bytes, self.driver, snapshot)
             report = DrillReport("passed") if same else await _compare(self.driver, self.stage, snapshot)

@@ -73,6 +73,8 @@ class Recovery:
         self.on_ready: Callable[[bool], None] = lambda ready: None
         self.on_single_use: Callable[[], None] = lambda: None
         """Told that a call has taken others down with its connection, so that each needs its own."""
+        self.on_unexplained_end: Callable[[], None] = lambda: None
+        """Told that the service has ended while it was idle, or at a command that was answered before."""
         self.has_passed_since: Callable[[float], bool] = lambda time: False
         """Whether passed calls or streams have kept the service busy since then."""
         self.can_be_emptied: Callable[[], bool] = lambda: False
@@ -447,6 +449,7 @@ class Recovery:
         """
         if self._applier.current_index <= self._majority.agreement.agreed:
             self._inquest.service_ended()
+            self.on_unexplained_end()
 
     def _on_difference(self, trouble: Trouble) -> None:
         if self._mode == "contract":

@@ -22,6 +22,7 @@ from outlive import limits
 from outlive.addresses import split_address
 from outlive.protocols.canonical import read_bytes
 from outlive.replica.difference import Difference
+from outlive.replica.fatal_reads import FatalReads
 from outlive.storage.snapshots import HASH_BYTES, Sample, Snapshot, chunk_hash
 from outlive.types import Call, Index
 
@@ -50,6 +51,7 @@ class Samples:
     def __init__(
         self, address: str, ignored: Sequence[str] = (), is_read: Callable[[bytes], bool] = lambda target: True
     ) -> None:
+        self.fatal = FatalReads()
         self._address = split_address(address)
         self._ignored = ignored
         self._is_read = is_read
@@ -69,9 +71,15 @@ class Samples:
         return heads
 
     def hear(self, heads: Iterable[bytes]) -> None:
-        """Remember reads that a peer has seen."""
+        """Remember reads that clients have sent, as a peer tells."""
         for head in heads:
+            self.fatal.let_through(_line(head))
             _keep(self._recent, head)
+
+    def inherit(self, snapshot: Snapshot) -> None:
+        """Remember the reads of a snapshot that is restored, or the next one would have none."""
+        for sample in snapshot.manifest.samples:
+            _keep(self._recent, sample.head)
 
     def take(self, index: Index) -> tuple[Sample, ...]:
         """Return the reads that the service, which rests at `index`, answers the same twice. Blocks."""
@@ -111,13 +119,15 @@ class Samples:
         return Probed(status, digest[HASH_BYTES:] if status == 200 else b"") if steady else None
 
     def _may_ask(self, head: bytes) -> bool:
-        return self._is_read(head.split(b" ", 2)[1]) and not self._is_ignored(place_of(head))
+        is_barred = self.fatal.is_held_back(_line(head)) or self._is_ignored(place_of(head))
+        return self._is_read(head.split(b" ", 2)[1]) and not is_barred
 
     def _is_ignored(self, place: Difference) -> bool:
         return any(map(place.is_within, self._ignored))
 
     def _ask(self, request: bytes, seconds: float) -> tuple[int, bytes]:
         """Return the status and a digest of the body; status 0 if there is no answer in time."""
+        self.fatal.sending(_line(request))
         until, body = time.monotonic() + seconds, bytearray()
         try:
             with socket.create_connection(self._address, seconds) as connection:
@@ -133,8 +143,12 @@ class Samples:
         return response.status, _digest(bytes(body))
 
 
+def _line(head: bytes) -> bytes:
+    return head.partition(b"\r")[0]
+
+
 def _keep(heads: dict[bytes, bytes], head: bytes) -> None:
-    line = head.partition(b"\r")[0]
+    line = _line(head)
     heads.pop(line, None)
     heads[line] = head
     for oldest in [*heads][: -limits.SAMPLES_MAX]:

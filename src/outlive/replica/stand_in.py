@@ -474,8 +474,9 @@ def _worse(outcomes: Mapping[Index, Outcome], living: Mapping[Index, Outcome]) -
     return (_failed(outcomes) - _failed(living)) | refused
 
 
-def not_taken_back(lost: Difference, snapshot: str = "a snapshot") -> DrillReport:
-    """Return the report on a service that gives out another state than it was given."""
+def not_taken_back(lost: Difference, snapshot: str = "a snapshot", *, more: int = 0) -> DrillReport:
+    """Return the report on a service that gives out another state than it was given, here and in `more` places."""
     flag = f"--snapshot-ignore {shlex.quote(lost.pattern)}"
     what = {"one": f"loses {lost.where}", "other": f"adds {lost.where}"}.get(lost.only_in, f"changes {lost}")
+    what += f", and at least {more} more" if more else ""
     return DrillReport("failed", f"a start from {snapshot} {what} (if that means nothing, add {flag})", lost)

@@ -20,6 +20,20 @@ app.get('/orders', (request, response) => {
   response.json(orders)
 })
 
+app.get('/report', (request, response) => {
+  response.json({ mailed: true })
+  setTimeout(() => confirm('the boss'), 300)
+})
+
+app.get('/snapshot', (request, response) => {
+  response.json(orders)
+})
+
+app.put('/snapshot', express.json({ type: '*/*' }), (request, response) => {
+  orders.splice(0, orders.length, ...request.body)
+  response.end()
+})
+
 app.post('/orders', (request, response) => {
   orders.push(request.body.mail)
   response.status(201).json({ number: orders.length })
