@@ -54,7 +54,14 @@ def test_bases_give_each_replica_its_own() -> None:
     ]
 
 
-def test_numbers_may_have_gaps_and_a_newcomer_gets_picked_ports() -> None:
+def test_a_newcomer_gets_its_usual_ports_unless_they_are_another_s() -> None:
+    base = free_span(9)
+    newcomer = ports.for_newcomer(run_of(3, port=base, admin_port=base + 4), 4)
+    assert newcomer.admin == base + 8
+    assert newcomer.client != base + 4
+
+
+def test_numbers_may_have_gaps() -> None:
     base = free_span(9)
     planned = ports.plan(run_of(3, port=base), [1, 4, 7])
     assert [(number, each.client) for number, each in planned.replicas.items()] == [

@@ -78,7 +78,8 @@ def plan(run: RunConfig, numbers: Sequence[int]) -> PortPlan:
 def for_newcomer(run: RunConfig, number: int) -> ReplicaPorts:
     """Return the ports that it will have in the next run, or free ones where those are taken. Raises NetworkRefused."""
     picked, bases = pick(), {"client": run.port, "admin": run.admin_port, "app": run.app_port}
-    usual = {name: base + number for name, base in bases.items() if base and base + number not in picked}
+    others = {*picked, *_of_run(run, range(1, number))}  # a replica that is down keeps its ports
+    usual = {name: base + number for name, base in bases.items() if base and base + number not in others}
     return picked._replace(**{name: port for name, port in usual.items() if port <= 65_535 and _is_free(port)})
 
 
