@@ -205,6 +205,15 @@ async def test_copies_that_all_load_do_not_agree_on_refusals(tmp_path: Path) -> 
     await until(lambda: all(view.agreement.confirmed == 2 for view in three.views.values()))
 
 
+async def test_a_503_of_one_peer_earns_a_command_no_more_time(tmp_path: Path) -> None:
+    three = Three(tmp_path, 2)
+    three.answer(ONE, 1)
+    three.answer(ONE, 2, status=503)
+    view = three.views[TWO]
+    await until(lambda: view.agreement.answered_by_peer(2))
+    assert [view.is_known_to_end(index) for index in (1, 2)] == [True, False]
+
+
 async def test_a_command_that_is_left_out_does_not_show_that_the_service_has_loaded(tmp_path: Path) -> None:
     three, failed = Three(tmp_path, 2), Outcome(500, b"", b"")
     three.answer(ONE, 1)

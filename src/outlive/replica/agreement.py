@@ -200,7 +200,7 @@ class Agreement:
         this copy      the ledger has                      what is done
         differs        anything                            nothing is told
         executed it    anything, but it is set aside       the copy is wrong
-        passed it by   an answer                           the ledger is cut there: only an operator can cause this
+        passed it by   an answer                           the ledger is cut there: an operator dropped a failure
         anything       nothing, or has forgotten it        the answer is kept and told
         anything       an answer                           the copy is wrong, unless the two match
         """

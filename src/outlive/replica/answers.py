@@ -8,8 +8,8 @@ that two digests tell which part differs.
     fields    4 bytes of BLAKE2b over the field lines, in their order
     body      8 bytes of BLAKE2b
 
-Of a refusal (4xx) fields and body are left out, and of a failure (5xx) all but the status. A digest that has nothing
-but a status agrees with all that have the same.
+A *failure* is a refusal (4xx) or a server error (5xx). Of a refusal, fields and body are left out, and of a server
+error all but the status. A digest that has nothing but a status agrees with all that have the same.
 """
 
 from __future__ import annotations

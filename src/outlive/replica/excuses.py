@@ -1,9 +1,9 @@
 """Commands whose agreed answers no copy has to give again.
 
 Say that command 7 was answered with today's date. Tomorrow no rebuilt copy can repeat that, and none would be left if
-all were held to it. So the log *excuses* 7, once most copies have reported it or an operator lets writes go on. Then
-only its status counts. If 7 had succeeded and fails now, the operator has to accept it as *lost*, and a success no
-longer counts either.
+all were held to it. So the log *excuses* 7, once most copies have reported it or an operator lets writes go on, and
+with it all commands up to that note: they may rest on it. Then only their statuses count. If 7 had succeeded and fails
+now, the operator has to accept it as *lost*, and a success no longer counts either.
 
 `rulings` reads from the log what is excused, so nothing here is on disk.
 """

@@ -35,7 +35,7 @@ class _Halt(NamedTuple):
 
 
 class Halts:
-    """All that the log tells of, and those that `letters` tell of, which are from before it is read."""
+    """All that the log tells of. Only snapshots of earlier builds have `letters` that halt: none is taken then now."""
 
     def __init__(self, letters: Iterable[Letter]) -> None:
         self._all: list[_Halt] = []

@@ -280,7 +280,9 @@ class Majority:
 
     def is_known_to_end(self, index: Index) -> bool:
         """Say whether a peer has executed a command. One that answered 503 may not have looked at it."""
-        return self.agreement.answered_by_peer(index) and not self.agreement.said_503(index)
+        agreement = self.agreement
+        only_503 = index > agreement.agreed and {*agreement.peers_answers(index)} == {SAID_503}
+        return agreement.answered_by_peer(index) and not (only_503 or agreement.said_503(index))
 
     def answered(self, index: Index) -> Answered | None:
         """Return what this copy answered to a command, if that is not agreed yet, or has only just been."""

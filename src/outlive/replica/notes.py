@@ -24,6 +24,14 @@ MARK = b"\0outlive\0"
 FOR_EVER: Index = 1 << 62
 
 Cause = Literal["ended", "silent", "differs", "operator", "ends later", "alone"]
+"""Why there is a dead letter.
+
+    ended, silent   the command ended the service, or took too long, and is set aside
+    differs         the copies answer differently, and all writes are refused
+    operator        an operator has set it aside
+    ends later      it was answered, and the service does not outlive it (see `inquest`)
+    alone           a lone copy can't give the agreed answer again, and stays away
+"""
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True, tag=0):

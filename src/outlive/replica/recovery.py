@@ -336,14 +336,14 @@ class Recovery:
     async def _unbearable_failure(self, began_at: float) -> str:
         """Judge failed calls; return why the service must be rebuilt, once one can't be settled otherwise.
 
-        the call                          its command is not agreed    it is agreed, so this is a replay
+        the call                          its command is not agreed    it is agreed: a replay, or peers were faster
         NOT_SENT                          inquest into earlier ones    the same
         SILENT                            suspect                      named, and tried again after each rebuild
         any other, and the service ended  suspect                      inquest
         LOST, or one of several           suspect                      tried again on a connection of its own
         HUNG_UP, BROKEN or MALFORMED      502 is its answer            the same, and compared with the agreed one
 
-        An agreed 503 that gets no answer twice in a row is left out: see `_replay_got_no_answer`.
+        An agreed 503 that gets no answer twice in a row is left out: see `_agreed_got_no_answer`.
         What kept a service busy before `began_at` does not count, for that was another process.
         """
         while True:
@@ -381,7 +381,7 @@ class Recovery:
             self._applier.settle(BAD_UPSTREAM)
 
     def _name_if_agreed(self, why: str, hint: str) -> str:
-        """Add the request that hangs in a replay, which no dead letter will name.
+        """Add the request if it is agreed and hangs here: no dead letter will name it.
 
         To drop it would undo an acknowledged write, and an earlier command, or another machine, may be to blame.
         """
@@ -415,15 +415,15 @@ class Recovery:
         first, last = self._applier.current_index, self._applier.last_sent
         self._applier.stop()
         if first <= self._majority.agreement.agreed:
-            self._replay_got_no_answer(first, last, alone=alone)
-        elif self._majority.serves:
+            self._agreed_got_no_answer(first, last, alone=alone)
+        elif self._majority.serves:  # else it may end at any request, because of its snapshot or of its start
             self._blame_request()
         if self._mode == "contract":
             self.starter.interrupted = Interrupted(first, last, cause, alone)
         else:
             self._majority.rulings.failed(first, cause, alone=alone)
 
-    def _replay_got_no_answer(self, first: Index, last: Index, *, alone: bool) -> None:
+    def _agreed_got_no_answer(self, first: Index, last: Index, *, alone: bool) -> None:
         """No ruling sets aside what is agreed. But one that got 503 is left out, once it is seen to be the cause.
 
         For that it has to be alone at the service, which the next replay sees to.

@@ -359,7 +359,15 @@ class Rulings:
             self._resume(at, note.index, for_good=note.for_good)
 
     def _set_aside_by_operator(self, at: Index, index: Index) -> None:
-        """Set a command aside by an operator's word. What followed may rest on it, so that is answered anew."""
+        """Set a command aside by an operator's word. What followed may rest on it, so that is answered anew.
+
+        Say that 7 is dropped by a note at 20. All of 7 to 19 are excused as lost, which erases successes from the
+        ledger and keeps failures:
+
+            7 had got   the ledger has   when a replay passes 7 by
+            201         UNKNOWN          that matches, and `agreed` stays; the note's retrial compares the copies
+            500         500              that can't match, so `Agreement.record` cuts the ledger, and `agreed` is 6
+        """
         if self.of(index) is None and index not in {*self._before.letters, *self._before.dealt_with}:
             self.on_snapshots_invalid(index, at - 1)  # if it was answered, snapshots since then hold it
             if index <= self._ahead.trimmed:
