@@ -28,7 +28,6 @@ CONTRACT_BASES = {"NamedTuple", "Protocol"}
 
 TESTED_ELSEWHERE = {
     "__main__.py": "one call, made by every test that starts `python -m outlive`",
-    "errors.py": "shapes without behaviour: every test of a refusal meets them",
     "types.py": "nouns without behaviour: every test speaks them",
     "consensus/core.py": "a contract and its nouns",
     "consensus/paxos/messages.py": "shapes; their encoding is tested in tests/test_wire.py",

@@ -8,6 +8,11 @@ Broken: an invariant or a disk failed. The process ends; recovery is the handler
 from __future__ import annotations
 
 
+def encodable(text: str) -> str:
+    """Escape what UTF-8 can't hold. A file's name or a key in JSON may have it, and encoders raise at it."""
+    return text.encode(errors="backslashreplace").decode()
+
+
 class OutliveError(Exception):
     """Base of all three families: one line that says what happened, and one that says what to do about it."""
 
@@ -15,8 +20,8 @@ class OutliveError(Exception):
 
     def __init__(self, what: str, hint: str = "") -> None:
         super().__init__(what)
-        self.what = what
-        self.hint = hint
+        self.what = encodable(what)
+        self.hint = encodable(hint)
 
     def __str__(self) -> str:
         return f"{self.what} - {self.hint}" if self.hint else self.what

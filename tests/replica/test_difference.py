@@ -13,6 +13,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from tests.storage.made import CLUSTER, made
 
@@ -310,6 +311,17 @@ def test_the_likely_cause_is_told_by_the_values(one: object, other: object, caus
 def test_in_text_the_first_words_that_differ_tell_it(pair: Pair) -> None:
     (found,) = pair.of(b"GET /a at=2026-12-17T08:52:09Z ok", b"GET /a at=2026-12-17T08:52:10Z ok")
     assert found.cause == CLOCK
+
+
+def test_a_place_whose_name_is_no_text_can_be_reported(tmp_path: Path) -> None:
+    """The drill's process ended at its report, so parted copies went on taking writes."""
+    pair = Pair(tmp_path)
+    (pair.places[0] / os.fsdecode(b"caf\xe9")).touch()
+    found = [*pair.of(rb'{"bob\ud83d": 1}', rb'{"bob\ud83d": 2}')]
+    remove_tree(pair.room)
+    pair.room.mkdir()
+    found += pair.of_directories()
+    assert [place["where"] for place in json.loads(msgspec.json.encode(found))] == [r"/bob\ud83d", r"caf\udce9"]
 
 
 def test_a_loss_is_named_before_what_was_added(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ def end_after(reads: FatalReads, *lines: bytes, times: int = 1) -> None:
     for _ in range(times):
         for line in lines:
             reads.sending(line)
-        reads.service_ended()
+        reads.service_failed()
 
 
 def test_a_read_is_held_back_until_a_client_sends_it_and_then_one_end_is_enough() -> None:
@@ -32,7 +32,8 @@ def test_ends_do_not_add_up_if_the_service_outlives_the_read_in_between() -> Non
     reads = FatalReads(lambda: now[0])
     for _ in range(2):
         end_after(reads, STOCK, times=limits.DEATHS_MAX - 1)
-        reads.sending(STOCK)
-        now[0] += SOON_SECONDS + 1
-    reads.service_ended()
+        for _ in range(3):
+            reads.sending(STOCK)
+            now[0] += SOON_SECONDS / 2
+    reads.service_failed()
     assert not reads.is_held_back(STOCK)

@@ -303,3 +303,14 @@ async def test_a_read_that_ends_the_service_is_named(copy: Copy) -> None:
         reads.take(Read(call(method=b"GET"), ReadMode.STALE, 0, math.inf, lambda reply: None))
         await begins(copy, 2)
     assert [one["request"] for one in logs if one["event"] == "a read got no answer"] == ["GET /"]
+
+
+async def test_a_hang_is_told_for_a_sample_read_may_have_caused_it() -> None:
+    copy, told = Copy(call_seconds=0.2), list[str]()
+    copy.tiny.answer, copy.recovery.on_service_failed = hang, lambda: told.append("failed")
+    copy.deliver(1)
+    copy.run()
+    try:
+        await until(lambda: told)
+    finally:
+        await copy.close()

@@ -467,6 +467,11 @@ async def test_what_the_snapshot_leaves_out_is_told_from_chance(drilled: Drilled
     drilled.service.note = lambda body: len(drilled.service.bodies())
     found = await drilled.report(ALL)
     assert found == DrillReport("parted", difference=Difference("/notes/3", "", INCOMPLETE))
+    sessions = SessionTable()
+    sessions.store(4, command(4), Outcome(200, b"", b"note 4"))
+    drilled.sessions = list(sessions.dump())
+    found = await drilled.report(ALL)
+    assert (found.result, str(found.difference)) == ("failed", "POST /, its answer"), "no reason to refuse writes"
 
 
 async def test_another_order_fails_until_it_is_ignored_and_stops_no_writes(drilled: Drilled) -> None:

@@ -55,7 +55,10 @@ def show(
         return
     since = f", of {letter['time']}" if letter["time"] else ""
     print(f"{index}: {view.cause(letter)}{since}", file=sys.stderr)
-    print(view.message("", letter["head"], base64.b64decode(letter["body"])))
+    if letter["head"]:
+        print(view.message("", letter["head"], base64.b64decode(letter["body"])))
+    else:
+        print(f"no single request is known: it is {letter['request']}", file=sys.stderr)
 
 
 @app.command()

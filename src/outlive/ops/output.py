@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from outlive import limits
+from outlive.errors import encodable
 from outlive.replica.service import NOT_UP
 
 FOLLOW_SECONDS = 0.2
@@ -143,7 +144,7 @@ def readable(line: bytes) -> str:
     event = str(fields.pop("event"))
     rest = (f"{key}={value}" for key, value in fields.items() if key not in ("replica", "cluster"))
     text = " ".join(filter(None, [clock, f"{level:<7}", event, *rest]))
-    return text.encode(errors="backslashreplace").decode()  # a file's name need not be UTF-8
+    return encodable(text)
 
 
 def _fields(line: bytes) -> dict[str, Any]:

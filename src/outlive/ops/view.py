@@ -73,7 +73,7 @@ PARTED_HINT = (
     " state; if the place means nothing, name it with --snapshot-ignore"
 )
 NO_MAJORITY = "too many replicas have stopped: `outlive logs` says why; if their data is lost, `outlive members rescue`"
-_PLAIN_WIDTH = 160
+_PLAIN_WIDTH = 10_000
 _WAITING_MAX = 1000
 _LAST_SECONDS_MAX = 5.0
 

@@ -28,6 +28,7 @@ import msgspec
 
 from outlive import limits
 from outlive.durable import walk
+from outlive.errors import encodable
 from outlive.replica.drivers import DirectoryDriver, attributes
 from outlive.storage.snapshots import Snapshot
 
@@ -91,7 +92,8 @@ def differences(one: Snapshot, other: Snapshot, room: Path) -> Iterator[Differen
         else:
             with place.open("wb") as file:
                 file.writelines(snapshot.service())
-    yield from _of_directories(*places) if places[0].is_dir() else _of_files("", *places)
+    found = _of_directories(*places) if places[0].is_dir() else _of_files("", *places)
+    yield from (msgspec.structs.replace(place, where=encodable(place.where)) for place in found)
 
 
 def first_difference(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> Difference | None:

@@ -1,10 +1,10 @@
-"""Sample reads that end the service a moment after it has answered them, as a rejected promise does.
+"""Sample reads that end or hang the service a while after it has answered them, as a rejected promise does.
 
 Such a read looks sound, so it gets into a snapshot. Each restore would send it again, and one client's GET would keep
-all copies down for good. So a read is held back once the service has ended soon after it DEATHS_MAX times in a row.
+all copies down for good. So a read is held back once the service has failed soon after it DEATHS_MAX times in a row.
 
 The reads that were sent beside it are held back too, and so are all if somebody keeps killing the service. That costs
-little: a read is let through again as soon as a client sends it, though one more end is enough then.
+little: a read is let through again as soon as a client sends it, though one more failure is enough then.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from outlive.replica.letters import request_line
 
 log = structlog.get_logger(room="replica")
 
-SOON_SECONDS = 10.0
+SOON_SECONDS = 60.0
 SUSPECTS_MAX = 8 * limits.SAMPLES_MAX
-HELD_BACK = "the service keeps ending soon after these sample reads, so snapshots are no longer checked with them"
-HINT = "see whether one of them ends it; each is used again once a client sends it"
+HELD_BACK = "the service keeps failing soon after these sample reads, so snapshots are no longer checked with them"
+HINT = "see whether one of them ends or hangs it; each is used again once a client sends it"
 
 
 class FatalReads:
@@ -33,8 +33,8 @@ class FatalReads:
         self._clock = clock
         self._lock = threading.Lock()
         self._sent_at: dict[bytes, float] = {}
-        self._ends: dict[bytes, int] = {}
-        """How many times in a row the service has ended soon after each."""
+        self._failures: dict[bytes, int] = {}
+        """How many times in a row the service has failed soon after each."""
         self._held_back: set[bytes] = set()
 
     def is_held_back(self, line: bytes) -> bool:
@@ -49,22 +49,22 @@ class FatalReads:
         """Learn that the service is about to get this read as a sample."""
         with self._lock:
             self._clear_outlived()
-            self._sent_at[line] = self._clock()
+            self._sent_at.setdefault(line, self._clock())  # or frequent checkpoints would keep it from being cleared
 
-    def service_ended(self) -> None:
-        """Learn that the service has ended by itself, and no new command is to blame."""
+    def service_failed(self) -> None:
+        """Learn that the service hangs, or has ended by itself while it had no new command."""
         with self._lock:
             self._clear_outlived()
             lately, self._sent_at = self._sent_at, {}
             for line in lately:
-                self._ends[line] = self._ends.pop(line, 0) + 1
-            self._ends = dict([*self._ends.items()][-SUSPECTS_MAX:])
-            fatal = {line for line in lately if self._ends.get(line, 0) >= limits.DEATHS_MAX}
-            self._held_back = (self._held_back | fatal) & self._ends.keys()
+                self._failures[line] = self._failures.pop(line, 0) + 1
+            self._failures = dict([*self._failures.items()][-SUSPECTS_MAX:])
+            fatal = {line for line in lately if self._failures.get(line, 0) >= limits.DEATHS_MAX}
+            self._held_back = (self._held_back | fatal) & self._failures.keys()
         if fatal:
             log.error(HELD_BACK, reads=", ".join(sorted({*map(request_line, fatal)})), hint=HINT)
 
     def _clear_outlived(self) -> None:
         for line in [line for line, at in self._sent_at.items() if self._clock() - at > SOON_SECONDS]:
             del self._sent_at[line]
-            self._ends.pop(line, None)
+            self._failures.pop(line, None)

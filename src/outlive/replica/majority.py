@@ -96,7 +96,7 @@ class Trouble(NamedTuple):
 
 
 SET_ASIDE = "a command that was executed here is set aside"
-RETRIED = "all copies execute anew what followed, since they may differ"
+RETRIED = "all copies execute the log anew from there on, since they may differ"
 UNHEARD = "it may have stored a command that failed at other copies, and its own answer was lost"
 FORGOTTEN = "nobody can tell any more what the majority answered"
 

@@ -73,8 +73,8 @@ class Recovery:
         self.on_ready: Callable[[bool], None] = lambda ready: None
         self.on_single_use: Callable[[], None] = lambda: None
         """Told that a call has taken others down with its connection, so that each needs its own."""
-        self.on_unexplained_end: Callable[[], None] = lambda: None
-        """Told that the service has ended while it was idle, or at a command that was answered before."""
+        self.on_service_failed: Callable[[], None] = lambda: None
+        """Told that the service hangs, or has ended while it had no new command: something else may be the cause."""
         self.has_passed_since: Callable[[float], bool] = lambda time: False
         """Whether passed calls or streams have kept the service busy since then."""
         self.can_be_emptied: Callable[[], bool] = lambda: False
@@ -219,6 +219,7 @@ class Recovery:
                 why = failing.result()
             elif hanging.done():
                 why = "it gives no sign of life"
+                self.on_service_failed()
             else:
                 why = "the service has ended"
                 self._note_end()
@@ -359,6 +360,7 @@ class Recovery:
                 why = self._name_if_agreed(failed.why, READS_HINT if reading else HANG_HINT)
                 self._distrust_index()
                 self._suspect("silent", alone=not others)
+                self.on_service_failed()
                 return why
             # A service that shuts down closes its connections before it exits, so `has_ended` waits for that.
             # A malformed answer is no sign of a shutdown, and that wait would hold up every later command.
@@ -449,7 +451,7 @@ class Recovery:
         """
         if self._applier.current_index <= self._majority.agreement.agreed:
             self._inquest.service_ended()
-            self.on_unexplained_end()
+            self.on_service_failed()
 
     def _on_difference(self, trouble: Trouble) -> None:
         if self._mode == "contract":

@@ -373,12 +373,10 @@ async def _compared(
     replay_without = functools.partial(stand_in.carry_on, start, log, end)
     replay = await _like_living(replay_without, living, lambda state: stand_in.between(state, end))
     parted = stand_in.between(replay.state, end)
+    misanswered = functools.partial(stand_in.misanswered, living=living, log=log)
+    wrong_write = functools.partial(_wrong_write, replay, replay_without, living, misanswered)
     if not parted:
-        wrong = (
-            misread
-            or await _wrong_write(replay, replay_without, living, lambda one: stand_in.misanswered(one, living, log))
-            or await _wrong_read(replay, replay_without)
-        )
+        wrong = misread or await wrong_write() or await _wrong_read(replay, replay_without)
         return not_taken_back(wrong) if wrong else DrillReport("passed")
     if excuse := _excuse(replay, living, start.index, end.index):
         return DrillReport("unclear", f"it found a difference in {parted}, but {excuse}")
@@ -386,6 +384,8 @@ async def _compared(
         if lost := stand_in.between(state, (await stand_in.carry_on(state)).state):
             return not_taken_back(lost)
     by_chance = stand_in.between(replay.state, (await replay_without(replay.left_out)).state)
+    if not by_chance and (wrong := await wrong_write()):
+        return not_taken_back(wrong)  # the living copies agreed on that answer, so it is the stand-in that lacks state
     return DrillReport("parted", difference=by_chance or msgspec.structs.replace(parted, cause=INCOMPLETE))
 
 

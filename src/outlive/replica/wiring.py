@@ -17,7 +17,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Rulings       snapshots that are not the same      Copy, which drops them
     Rulings       answers to be given anew             Majority, which tells Recovery and Copy
     Reads         a read that went well                Samples, which Checkpoints and Transfer ask
-    Recovery      an end that nothing explains         FatalReads, which may hold samples back
+    Recovery      a service that ends or hangs         FatalReads, which may hold samples back
     Checkpoints   a snapshot taken                     Drill
     Drill         copies that hold different states    Majority, which has Rulings refuse all writes
     Transfer      a snapshot that leads further        Recovery
@@ -126,7 +126,7 @@ class Copy:
         self.lane.single_use = self._single_use.exists()
         self.recovery.on_single_use = self._keep_single_use
         if saving is not None and saving.read_back is not None:
-            self.recovery.on_unexplained_end = saving.read_back.samples.fatal.service_ended
+            self.recovery.on_service_failed = saving.read_back.samples.fatal.service_failed
         self.recovery.has_passed_since = lambda time: (
             self.passes.was_busy_since(time) or self.tunnels.was_busy_since(time)
         )
