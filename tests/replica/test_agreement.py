@@ -58,6 +58,7 @@ def test_one_who_is_not_to_wait_compares_all_the_same(crowd: Crowd) -> None:
     crowd.execute()
     assert two.agreement.confirmed == 1
     assert one.troubles == [WrongAnswer(1, answer(1, 1), answer(1))]
+    assert one.agreement.may_leave == 0, "what is known to be void, as the 503 of a service that loads, stays here"
 
 
 def test_those_decide_who_vote_now() -> None:

@@ -211,7 +211,7 @@ async def test_a_503_of_one_peer_earns_a_command_no_more_time(tmp_path: Path) ->
     three.answer(ONE, 2, status=503)
     view = three.views[TWO]
     await until(lambda: view.agreement.answered_by_peer(2))
-    assert [view.is_known_to_end(index) for index in (1, 2)] == [True, False]
+    assert [view.agreement.is_known_to_end(index) for index in (1, 2)] == [True, False]
 
 
 async def test_a_command_that_is_left_out_does_not_show_that_the_service_has_loaded(tmp_path: Path) -> None:

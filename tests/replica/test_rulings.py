@@ -51,6 +51,20 @@ async def test_a_command_that_ends_every_service_is_tried_once_more_and_set_asid
     assert causes(three, 2) == [None] * 3
 
 
+async def test_a_suspect_that_a_peer_answered_with_503_waits_for_reads(three: Three) -> None:
+    """It gets no more time, so a slow read would have it set aside."""
+    view = three.views[TWO]
+    view.rulings.failed(1, "ended")
+    three.answer(ONE, 1)  # it has loaded
+    view.rulings.failed(2, "ended")
+    three.answer(ONE, 2, status=503)
+    await until(lambda: view.agreement.answered_by_peer(2))
+    view.rulings.is_reading = lambda: True
+    assert [view.rulings.admit(index) for index in (1, 2)] == [True, False]
+    view.rulings.is_reading = lambda: False
+    assert view.rulings.admit(2)
+
+
 async def test_a_replica_ends_if_reports_set_aside_what_it_knows_to_be_answered(three: Three) -> None:
     """A disk was set back, and its replica says that it never answered. This copy may be the last with the write."""
     for me in (ONE, TWO):

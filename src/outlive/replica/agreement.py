@@ -10,8 +10,8 @@ only when the command is agreed and this copy gave the agreed answer: answers, r
 
 A command that failed with a 5xx at most copies may succeed in a replay. Such a copy is wrong, but it first executes on
 to the end of what is agreed, without telling anybody. That finds all such commands, so that `omissions` needs few
-rebuilds to leave them out. `excuses` has the answers that no copy is held to. The table "A copy that differs" in
-ARCHITECTURE.md has all cases.
+rebuilds to leave them out. `excuses` has the answers of which only the status counts. The table "A copy that
+differs" in ARCHITECTURE.md has all cases.
 
 An agreed answer never changes, unless an operator has its command set aside. For two majorities share a copy, and only
 one answer of each copy counts. A copy that is rebuilt and executes the same commands again is held to what it told
@@ -25,7 +25,7 @@ These indices say how far things are. Always confirmed <= agreed <= ledger.last.
     agreed        a majority gave the answers up to here
     executed      the last command that this copy has answered since its service was started
     confirmed     this copy gave the agreed answers up to here: the earlier of the two, less if it differs
-    may_leave     the same, unless answers leave at once
+    may_leave     the same; where answers leave at once, `executed`, less if it differs
 
 A message starts no later than what is not agreed yet. So it can be understood by itself, whichever others are lost,
 repeated or late. What a copy answered after a wrong answer rests on that, and does not count.
@@ -65,7 +65,7 @@ from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.notes import FOR_EVER, Electorate
 from outlive.replica.omissions import Omissions
 from outlive.replica.outvoted import outvoted
-from outlive.replica.peers import CODEC, Answers, AskAnswers, Peer, PeerChannel, decoded
+from outlive.replica.peers import CODEC, Answers, AskAnswers, Peer, PeerChannel, decoded, has_other_log
 from outlive.types import Index, ReplicaId
 
 log = structlog.get_logger(room="replica")
@@ -167,8 +167,11 @@ class Agreement:
     @property
     def confirmed(self) -> Index:
         """Up to here a majority gave the answers that this copy gave."""
-        end = min(self.agreed, self.executed)
-        return min(end, self._differs_at - 1) if self._differs_at else end
+        return min(self.agreed, self._not_refuted)
+
+    @property
+    def _not_refuted(self) -> Index:
+        return min(self.executed, self._differs_at - 1) if self._differs_at else self.executed
 
     @property
     def differs(self) -> bool:
@@ -178,7 +181,7 @@ class Agreement:
     @property
     def may_leave(self) -> Index:
         """The last command whose answer, and what a read saw of it, may be sent to a client."""
-        return self.confirmed if self._wait else self.executed
+        return self.confirmed if self._wait else self._not_refuted
 
     @property
     def median_ms(self) -> int:
@@ -284,7 +287,7 @@ class Agreement:
         return self._ledger.get(index) == SAID_503 or index in self.omissions.chosen_by_drill
 
     def excuse(self, first: Index, last: Index, *, lost: bool) -> None:
-        """Hold copies only to the statuses from `first` to `last`, agreed now or later; not even that if `lost`."""
+        """Hold copies only to the statuses from `first` to `last`, agreed now or later; if `lost`, only to failures."""
         self.excuses.add(first, last, lost=lost)
         first, last = max(first, self._ledger.first), min(last, self.agreed)
         if first <= last:
@@ -327,6 +330,11 @@ class Agreement:
         """Say whether a peer has executed the command at `index`."""
         return index <= self.agreed or any(peer.told.last >= index for peer in self._peers.values())
 
+    def is_known_to_end(self, index: Index) -> bool:
+        """Say the same, unless the answer was 503: then the peer may not have looked at the command."""
+        only_503 = index > self.agreed and {*self.peers_answers(index)} == {SAID_503}
+        return self.answered_by_peer(index) and not (only_503 or self.said_503(index))
+
     def peers_answers(self, index: Index) -> list[bytes]:
         """Return what peers have told of a command that is not agreed, if they know their answer."""
         told = (peer.digests(index, index) for peer in self._peers.values())
@@ -350,7 +358,7 @@ class Agreement:
         same_kind = message.kind == self._ledger.kind
         known, peer = self._peers.get(sender), Peer(message, self._loop.time(), same_kind=same_kind)
         self._peers[sender] = peer
-        peer.has_other_log = self._has_other_log(message, known)
+        peer.has_other_log = has_other_log(message, self._ledger, self.agreed, known)
         if peer.has_other_log:
             self._ignore(peer)
         peer.hold_to(self._ledger, self.agreed, retries=self.in_contract_state)
@@ -358,18 +366,6 @@ class Agreement:
         self._step()
         if self.agreed < peer.agreed and (self.agreed > before or self._may_ask()):
             self._ask(sender)
-
-    def _has_other_log(self, message: Answers, known: Peer | None) -> bool:
-        """Say whether what a peer agreed on last answered other requests; what is `known` if that can't be compared.
-
-        This copy's own answers count, too: after a crash, it may not know that the last of them were agreed.
-        """
-        told = Ledger(message.first - len(message.before) // DIGEST_BYTES, message.before + message.digests)
-        first = max(told.first, self._ledger.first, min(message.agreed, self.agreed) - limits.ANSWERS_OVERLAP + 1)
-        last = min(message.agreed, self._ledger.last)
-        if first > last:
-            return known is not None and known.has_other_log
-        return of_other_requests(told.run(first, last), self._ledger.run(first, last))
 
     def _ignore(self, peer: Peer) -> None:
         """Go on without a peer that has another log. Raises LogsDiffer if no majority may have the same as we."""

@@ -261,7 +261,8 @@ class Majority:
             the service has a ready path, or is `contract`    `believes_503`, from the options and from `Recovery`
             it got the longest pause before this command      `had_time_to_load`, from `Rebuilds`
             the ledger has a 503 for the command              the agreement
-            it has served a command, or is not young          `serves`, `_stood_at`; not if the answer may be forgotten
+            503: it has served a command, or is not young     `serves`, `_stood_at`; not if the answer may be forgotten
+            another 5xx: it is not young, or not `in_doubt`   that is, no earlier life may have had success with it
         """
         if self.believes_503 or self.had_time_to_load or self.agreement.said_503(index):
             return False
@@ -277,12 +278,6 @@ class Majority:
             return Verdict(NOTED)
         outcome = retrial.outcome
         return Verdict(NOTED, digest=UNKNOWN) if outcome is None else Verdict(outcome, digest=self.digest_of(outcome))
-
-    def is_known_to_end(self, index: Index) -> bool:
-        """Say whether a peer has executed a command. One that answered 503 may not have looked at it."""
-        agreement = self.agreement
-        only_503 = index > agreement.agreed and {*agreement.peers_answers(index)} == {SAID_503}
-        return agreement.answered_by_peer(index) and not (only_503 or agreement.said_503(index))
 
     def answered(self, index: Index) -> Answered | None:
         """Return what this copy answered to a command, if that is not agreed yet, or has only just been."""
@@ -381,7 +376,7 @@ class Majority:
         if self.last_sent() >= index:
             # What this copy says from now on rests on it. What it said before is known, and compared by itself.
             # So it counts as differing from where it stands. `Agreement._adopt` lowers that if it has answered `index`.
-            # At index 0 this marks nothing, and need not: `record` refuses an answer to what is set aside.
+            # If `executed` is 0 this marks nothing, and need not: `record` refuses an answer to what is set aside.
             self.agreement.disregard(self.agreement.executed)
             self.on_rebuild(Trouble(index, why))
 

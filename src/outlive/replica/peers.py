@@ -6,8 +6,17 @@ from typing import Protocol
 
 import msgspec
 
+from outlive import limits
 from outlive.errors import Misbehaviour
-from outlive.replica.answers import DIGEST_BYTES, UNKNOWN, Ledger, first_unheard_error, matching_count, without_fields
+from outlive.replica.answers import (
+    DIGEST_BYTES,
+    UNKNOWN,
+    Ledger,
+    first_unheard_error,
+    matching_count,
+    of_other_requests,
+    without_fields,
+)
 from outlive.types import Index, ReplicaId
 from outlive.wire import MessageCodec
 
@@ -86,3 +95,16 @@ class Peer:
         if in_doubt or matching_count(told, ours) < len(told) // DIGEST_BYTES:
             self.told = Ledger(last + 1)
         self.told.forget(last)
+
+
+def has_other_log(message: Answers, ours: Ledger, agreed: Index, known: Peer | None) -> bool:
+    """Say whether what a peer agreed on last answered other requests; what is `known` if that can't be compared.
+
+    This copy's answers after `agreed` count, too: after a crash, it may not know that the last of them were agreed.
+    """
+    told = Ledger(message.first - len(message.before) // DIGEST_BYTES, message.before + message.digests)
+    first = max(told.first, ours.first, min(message.agreed, agreed) - limits.ANSWERS_OVERLAP + 1)
+    last = min(message.agreed, ours.last)
+    if first > last:
+        return known is not None and known.has_other_log
+    return of_other_requests(told.run(first, last), ours.run(first, last))

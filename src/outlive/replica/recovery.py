@@ -259,7 +259,7 @@ class Recovery:
             self._enter("lagging")
 
     def _reset_restore_counts(self) -> None:
-        """The service has lived with the one that it was given."""
+        """Don't count the starts so far against the snapshot: after RESTORES_MAX of them it is doubted."""
         if self._restorer is not None:
             self._restorer.tried.clear()
 

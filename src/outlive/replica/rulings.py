@@ -24,7 +24,7 @@ Until a command is agreed or set aside, it goes through these at one copy:
     `_suspects`        it failed here
     `_held`            the copy stands before it, for a rest and for its turn
     `_trying`          it is at the service alone
-    `_mine`            it failed again, and is reported
+    `_mine`            it is reported: it failed again, needed no trial, or the answers to it are split
     `_cannot_report`   the same, but an earlier life of this copy may have answered it
 
 When the copies' answers differ, everything after the command is set aside as well, until an operator resumes: what a
@@ -92,7 +92,7 @@ class Rulings:
     """What the log says about commands that can't be executed, and this replica's part in it.
 
     `file` keeps its reports. `on_ruled` is told of each command that is set aside, `on_excused` between which ones
-    nobody is held to the agreed answers any more, and whether what they did may be lost, `on_snapshots_invalid`
+    only the agreed statuses count any more, and whether what they did may be lost, `on_snapshots_invalid`
     between which ones each copy's snapshots are its own, `on_retrial` from and up to where all copies execute the log
     anew, and `on_news` that a command which is held may be decided by now.
     """
@@ -221,8 +221,8 @@ class Rulings:
             return False
         if self._loop.time() - self._held.began_at < limits.REST_SECONDS:
             return False  # if it ends now, the command before is to blame
-        # One that a peer has answered gets more time, so it need not wait for reads.
-        if self._agreement.answered_by_peer(index) or (self._is_my_turn(index) and not self.is_reading()):
+        # One that is known to end gets more time, so it need not wait for reads.
+        if self._agreement.is_known_to_end(index) or (self.is_due_for_trial(index) and not self.is_reading()):
             self._trying = index
             return True
         return False
@@ -381,7 +381,7 @@ class Rulings:
                                 at few copies              at most copies
         a success is `undone`   they may be sick, and      writes are refused, and the copies stay away:
                                 stay away; writes go on    only an operator may accept the loss
-        any other difference    writes are refused         the same, and nobody is held to the answers since
+        any other difference    writes are refused         the same, and since then only statuses count
         """
         if note == self._disowned:
             self._disowned = None
