@@ -13,7 +13,7 @@ import pytest
 from tests.e2e.harness import Client, Cluster, Clusters, PersistentClient, eventually
 from tests.ops.test_drill import NOTES, ROWS
 
-from outlive.replica.restore import UNCONFIRMED
+from outlive.replica.restore import LACKS_STATE, UNCONFIRMED
 
 pytestmark = pytest.mark.slow
 
@@ -64,6 +64,18 @@ def test_state_that_no_export_holds_and_nobody_has_read_outlives_a_restart(clust
     assert refused.process.wait(60) == 3
     assert "the snapshots leave state out: a start from a snapshot changes POST /like, its answer" in refused.log()
     assert liked(clusters.start(NOTES, *options)) == b'{"likes": 4}'
+
+
+def test_a_copy_that_differs_after_an_untried_snapshot_goes_back_and_stops_no_writes(clusters: Clusters) -> None:
+    """Only r2 has a snapshot yet, which lacks the likes. The service was taken for one that goes by chance."""
+    cluster = clusters.start(NOTES, "--snapshot", "http", "--snapshot-entries", "12")
+    with PersistentClient(cluster.urls()) as client:
+        assert [client.write("/like", b"").body for _ in range(6)][-1] == b'{"likes": 6}'
+    eventually(lambda: [*cluster.data_dir.glob("r2/data/snapshots/*.snapshot")], 30, "r2 has a snapshot")
+    cluster.kill("r2", "app")
+    eventually(lambda: LACKS_STATE % "POST /like" in cluster.log(), 60, "the export is named")
+    cluster.settled()
+    assert liked(cluster) == b'{"likes": 8}'
 
 
 def test_a_version_that_mends_the_restore_starts_from_the_log(clusters: Clusters) -> None:

@@ -1,23 +1,28 @@
 """How often a copy that differs from the majority is rebuilt, before it gives up.
 
 One rebuild cures what was an accident. A service that fails where the others succeeded may only be loading, so it gets
-more time at each start. A copy that still differs after that can't be kept the same, and tells the others.
+more time at each start. One that gives the same wrong answer each time may lack state, so it gets an earlier start.
+A copy that still differs after that can't be kept the same, and tells the others.
 It is still tried every few seconds, and with the longest pause in between if it may be loading: the service may be
 mended, or an operator may accept what it does now.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import structlog
 
 from outlive import limits
 from outlive.replica.letters import request_line
 from outlive.replica.majority import Majority, Trouble
+from outlive.types import Index
 
 log = structlog.get_logger(room="replica")
 
 UNLESS = ": unless that passes, it becomes a dead letter in a few minutes"
 LOADING = "; a service that loads needs --ready PATH"
+EARLIER_START = "its snapshot may lack state, so an earlier start is tried"
 DIFFERENCES_MAX = 3
 """A copy that differs so often in a row, at whichever commands, can't be kept the same. At one command, twice is."""
 
@@ -26,6 +31,8 @@ class Rebuilds:
     """The differences of one copy since it was last ready."""
 
     def __init__(self, majority: Majority) -> None:
+        self.go_back: Callable[[Index, str], bool] = lambda command, request: False
+        """Has the copy start from before its snapshot, because of this request; False if it can't."""
         self._majority = majority
         self.reset()
 
@@ -48,7 +55,7 @@ class Rebuilds:
             self._wait_longer(now)
             why += UNLESS + LOADING if counts else LOADING
         elif counts and self._is_one_too_many(trouble):
-            why = self._give_up(trouble)
+            why = f"{why}; {EARLIER_START}" if self._goes_back(trouble) else self._give_up(trouble)
         else:
             self._in_a_row += counts
             self._majority.had_time_to_load |= trouble.transient  # no service loads for this long
@@ -64,6 +71,11 @@ class Rebuilds:
     def _is_one_too_many(self, trouble: Trouble) -> bool:
         often = self._in_a_row + 1 >= DIFFERENCES_MAX and self._majority.rulings.halting is None
         return often or trouble.at == self._last.at
+
+    def _goes_back(self, trouble: Trouble) -> bool:
+        """An answer that is another one each time goes by chance, whatever the start."""
+        request = request_line(trouble.request) if trouble.request else f"command {trouble.at}"
+        return not _moving_part(self._last, trouble) and self.go_back(trouble.at, request)
 
     def _give_up(self, trouble: Trouble) -> str:
         """Tell all replicas, and return what differs."""

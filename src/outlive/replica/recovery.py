@@ -96,6 +96,8 @@ class Recovery:
         """When the event loop was last seen to turn; a gap means that the process was paused or starved."""
         self._troubles: asyncio.Queue[Trouble] = asyncio.Queue(maxsize=1)
         self._rebuilds = Rebuilds(self._majority)
+        if restorer is not None:
+            self._rebuilds.go_back = restorer.go_back
         self._inquest = Inquest(applier, pool)
         applier.on_call_failed = self._failed.put_nowait
         self._majority.on_rebuild = self._on_difference
@@ -253,6 +255,8 @@ class Recovery:
             self._rebuilds.reset()
             self.why_rebuilt = ""
             self._reset_restore_counts()
+            if self._restorer is not None:
+                self._restorer.note_ready(self._majority.agreement.excuses)
             self._awake_at = self._loop.time()
             self._enter("ready")
             await self._fallen_behind()

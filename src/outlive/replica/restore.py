@@ -20,9 +20,10 @@ from outlive import limits
 from outlive.errors import OutliveError, StorageBroken
 from outlive.ordering import Ordering
 from outlive.replica.drivers import StateDriver
+from outlive.replica.excuses import Excuses
 from outlive.replica.sessions import SessionTable
 from outlive.storage.snapshots import ALL_TRUSTED, Snapshot, SnapshotStore
-from outlive.types import Slot
+from outlive.types import Index, Slot
 
 log = structlog.get_logger(room="replica")
 
@@ -34,6 +35,7 @@ UNCONFIRMED_HINT = (
 )
 OLD_VERSION_LACKS = "the version that took this snapshot left state out, so an earlier start is tried"
 ROLLED_BACK = "a later version took this snapshot, so this one starts from its own and executes the writes since"
+LACKS_STATE = "a start from a snapshot changes the answer to %s, and an earlier start does not: mend the export"
 TWO_VERSIONS_BACK = "the last version's snapshots have failed, and this one is of a version before that"
 
 
@@ -45,6 +47,14 @@ class Doubt(NamedTuple):
     """It does not. Else the states could not be compared, only a read differs, or a new version may have migrated."""
     lacking: bool = False
     """The version that took the snapshot is known to leave state out."""
+
+
+class _Suspect(NamedTuple):
+    """The newest snapshot after which a command got a wrong answer."""
+
+    snapshot: Snapshot
+    command: Index
+    request: str
 
 
 class RestoreFailed(Exception):
@@ -85,6 +95,9 @@ class Restorer:
         self._failed_at: Slot = 0
         self._failed_versions: set[str] = set()
         """Those that took the snapshots which were given up."""
+        self._restored: Snapshot | None = None
+        """What the present service was given."""
+        self._suspect: _Suspect | None = None
         self._all_failed = False
         """Every snapshot here was given up in this start, so an earlier one is no way out."""
         self.tried: Counter[bytes] = Counter()
@@ -97,6 +110,7 @@ class Restorer:
 
     async def newest(self) -> Snapshot | None:
         """Return the snapshot to begin with, verified; None if the log tells everything from the beginning."""
+        self._restored = None
         while True:
             while self.log_is_coming():
                 await asyncio.sleep(limits.SWEEP_SECONDS)
@@ -137,6 +151,7 @@ class Restorer:
         except RestoreFailed as error:
             self._give_up(snapshot, str(error))
             raise
+        self._restored = snapshot
         seconds = round(loop.time() - started_at, 3)
         log.info("service restored", index=snapshot.index, bytes=snapshot.service_size, seconds=seconds)
 
@@ -146,7 +161,7 @@ class Restorer:
         doubt = None if self._read_back is None else await self._read_back(snapshot)
         if doubt is not None:
             _refuse_if_put_aside(snapshot)
-        if doubt is not None and (doubt.certain or self._can_start_before(snapshot, doubt)):
+        if doubt is not None and (doubt.certain or self._can_start_before(snapshot, lacking=doubt.lacking)):
             if doubt.lacking and taken_by != self.version:  # no failure of this version, which may have mended that
                 self._pass_over(snapshot)
                 raise RestoreFailed(f"{OLD_VERSION_LACKS}: {doubt.why}")
@@ -164,13 +179,36 @@ class Restorer:
         if snapshot.slot >= self._failed_at:
             self._failure = ""
 
-    def _can_start_before(self, snapshot: Snapshot, doubt: Doubt) -> bool:
+    def go_back(self, command: Index, request: str) -> bool:
+        """Have the next start be an earlier one, since a command keeps getting a wrong answer; False if that is no use.
+
+        A snapshot that no drill has tried may lack an id counter. Writes would be refused as if the service went by
+        chance, and after a restart of all copies they would serve what came of the wrong ids.
+        """
+        snapshot = self._restored
+        is_own = snapshot is not None and snapshot.manifest.version == self.version
+        if snapshot and is_own and snapshot.slot > self._store.proven and self._can_start_before(snapshot):
+            self._suspect = self._suspect or _Suspect(snapshot, command, request)
+            self._store.doubt(snapshot)
+            return True
+        self._suspect = None
+        return False
+
+    def note_ready(self, excused: Excuses) -> None:
+        """Learn that the copy has given the agreed answers. If that took an earlier start, the snapshot is to blame."""
+        suspect, self._suspect = self._suspect, None
+        if suspect is not None and suspect.command not in excused:
+            why = LACKS_STATE % suspect.request
+            log.error("a snapshot leaves state out", index=suspect.snapshot.index, why=why)
+            self._give_up(suspect.snapshot, why)
+
+    def _can_start_before(self, snapshot: Snapshot, *, lacking: bool = False) -> bool:
         """A new version may differ from the last on purpose. It need not understand what a still older one took.
 
         After a rollback it does understand its own.
         """
         begin, taken_by = self._ordering.base.slot, snapshot.manifest.version
-        any_version = taken_by == self.version or doubt.lacking
+        any_version = taken_by == self.version or lacking
         versions = taken_by, self.version
         earlier = any(any_version or other.manifest.version in versions for other in self._before(snapshot))
         return (earlier or not begin) and not self._all_failed
