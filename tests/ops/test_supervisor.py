@@ -139,6 +139,7 @@ def test_a_refused_identity_is_final(start: Callable[..., Running]) -> None:
         run.ask("/replicas/r3/kill", "POST")
     assert "r3 stopped (it was refused its identity)" in run.log.read_text()
     assert not rows["r3"]["lost_directory"]
+    assert rows["r3"]["refused_to_start"]
     shutil.rmtree(run.directory.replica("r3"))
     run.wait(lambda rows: rows["r3"]["lost_directory"])
 

@@ -137,6 +137,7 @@ def test_a_message_does_nothing_to_the_terminal() -> None:
 def test_a_line_keeps_its_colours_and_loses_other_control_codes() -> None:
     line = b"\x1b[31mred\x1b[0m \x07\x1b[2J[bold]not markup[/]"
     assert shown(view.labelled("r2", line)) == "r2 | red [bold]not markup[/]\n"
+    assert shown(view.labelled("r2", b"\x1b[%bmplain" % (b"9" * 5000))) == "r2 | plain\n"
     assert "\x1b[31mred" in shown(view.labelled("r2", line), color=True)
 
 

@@ -324,6 +324,20 @@ def test_a_place_whose_name_is_no_text_can_be_reported(tmp_path: Path) -> None:
     assert [place["where"] for place in json.loads(msgspec.json.encode(found))] == [r"/bob\ud83d", r"caf\udce9"]
 
 
+@pytest.mark.parametrize(
+    "odd", [b"[" * 700 + b"]" * 700, b'{"]":' * 5000 + b'"\\""' + b"}" * 5000, b"9" * 5000, b'"caf\xe9"'], ids=len
+)
+def test_nothing_that_a_client_stores_hides_the_places_that_differ(tmp_path: Path, odd: bytes) -> None:
+    states = (b'{"doc": %b, "same": %b, "seen": %d}' % (doc, odd, number) for number, doc in enumerate((odd, b"1")))
+    assert [place.where for place in Pair(tmp_path).of(*states)] == ["/doc", "/seen"]
+
+
+def test_a_long_place_is_shortened_in_the_middle(tmp_path: Path) -> None:
+    (found,) = Pair(tmp_path).of(*(b'{"docs": {"%b": {"id": %d}}}' % (b"k" * 10**6, number) for number in (1, 2)))
+    assert len(str(found)) < 1000
+    assert found.is_within("/docs/*/id")
+
+
 def test_a_loss_is_named_before_what_was_added(tmp_path: Path) -> None:
     store = SnapshotStore(tmp_path, CLUSTER)
     given, back = made(store, 1, b'{"links": [1], "tags": []}'), made(store, 2, b'{"items": []}')

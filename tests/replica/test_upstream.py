@@ -568,13 +568,14 @@ async def test_an_answer_may_lead_to_the_next_call(service: TinyService, connect
     assert service.connections == 1
 
 
+@pytest.mark.parametrize("framing", [b"Connection: close", b"Content-Length: 300000"])
 @pytest.mark.parametrize(("status", "taken"), [(400, 400), (200, Fate.BROKEN)])
-async def test_only_a_refusal_may_end_by_a_reset(status: int, taken: object) -> None:
+async def test_only_a_refusal_may_end_by_a_reset(status: int, taken: object, framing: bytes) -> None:
     """Node resets the connection if it has not read all of a body that it refuses, and else closes it."""
     answers: list[upstream.Answer] = []
     connection = upstream.Connection(HttpLimits(), 1, lambda: False, lets_finish=True)
     connection.call(post(b"a"), b"POST", answers.append)
-    connection.data_received(b"HTTP/1.1 %d Any\r\nConnection: close\r\n\r\n" % status)
+    connection.data_received(b"HTTP/1.1 %d Any\r\n%b\r\n\r\nhalf" % (status, framing))
     connection.connection_lost(ConnectionResetError())
     assert (answers[0].fate if isinstance(answers[0], CallFailed) else answers[0].status) == taken
 

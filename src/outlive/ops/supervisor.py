@@ -29,7 +29,7 @@ from outlive.files.own import claim, refuse_without_room
 from outlive.intercept.server import HttpServer
 from outlive.ops import client, layout, ports
 from outlive.ops.changes import Changes
-from outlive.ops.child import Child
+from outlive.ops.child import FINAL_CODES, Child
 from outlive.ops.control import Control
 from outlive.ops.cross_check import check_snapshots
 from outlive.ops.layout import files_directory, refuse_missing_program
@@ -278,6 +278,7 @@ class Supervisor:
         }
         if child.state != "running":
             row |= {"state": child.state, "role": None, "app_pid": None, "lost_directory": child.lost_directory}
+            row["refused_to_start"] = child.state == "stopped" and child.exit_code in FINAL_CODES
         elif child.paused:
             row |= {"state": "paused", "role": None}  # others may lead by now
         return row

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import queue
+import re
 import sys
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -74,6 +75,8 @@ PARTED_HINT = (
 )
 NO_MAJORITY = "too many replicas have stopped: `outlive logs` says why; if their data is lost, `outlive members rescue`"
 _PLAIN_WIDTH = 10_000
+_ENDLESS_CODE = re.compile(r"\x1b\[[\d;]{100,}m")
+"""Rich raises at a colour of thousands of digits."""
 _WAITING_MAX = 1000
 _LAST_SECONDS_MAX = 5.0
 
@@ -152,6 +155,8 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     else:
         lost = (row["name"] for row in rows if row.get("lost_directory"))
         lines += [f"{name}'s directory is gone, and its log with it: `outlive members replace {name}`" for name in lost]
+        refused_ones = (row["name"] for row in rows if row.get("refused_to_start") and not row.get("lost_directory"))
+        lines += [f"{name} refuses to start: `outlive logs {name}` says why, and what to do" for name in refused_ones]
     lines += [f"{row['name']}'s service does not come up: {row['why_not_up']}" for row in rows if row.get("why_not_up")]
     if {row["executes"] for row in rows if "executes" in row} == {False}:
         lines.append("the service is not up at any replica: if that lasts, the leader's log says why")
@@ -195,7 +200,7 @@ def labelled(name: str, line: bytes) -> Text:
     """One line of a replica behind its prefix; the service's own colours are kept, other control codes are not."""
     number = int(name[1:]) if name[1:].isdecimal() else 0
     style = _PREFIX_STYLES[(number - 1) % len(_PREFIX_STYLES)]
-    return Text.assemble((f"{name} | ", style), Text.from_ansi(readable(line)))
+    return Text.assemble((f"{name} | ", style), Text.from_ansi(_ENDLESS_CODE.sub("", readable(line))))
 
 
 class Display:

@@ -123,13 +123,19 @@ class ResponseParser:
         self._buffer.clear()
         return rest
 
-    def eof(self) -> Outcome | None:
-        """The service closed: return the outcome that this completes, None if none was awaited, or `BadResponse`."""
+    def eof(self, *, unread: bool = False) -> Outcome | None:
+        """The service closed: return the outcome that this completes, None if none was awaited, or `BadResponse`.
+
+        If it may have left a body `unread`, its kernel drops the rest of a long refusal or not, as chance has it. Then
+        the status alone is the outcome, or copies would differ by 404 and 502.
+        """
         self.keep_alive = False
         if not self._methods:
             return None
         if self._headed is not None and self._length == _UNTIL_CLOSE:
             return self._complete(*self._headed, bytes(self._buffer))
+        if self._headed is not None and unread and self._headed[0] >= 400:
+            return self._complete(self._headed[0], b"", b"")
         where = "in the middle of its answer" if self.started else "without an answer"
         raise BadResponse(f"the service closed the connection {where}")
 

@@ -51,6 +51,12 @@ _IN_BYTES = "in the "
 _UNITS = (1, 10**3, 10**6, 10**9)
 """In which the time since the epoch is told, of a second."""
 _YEAR_SECONDS = 365 * 86_400
+_STRING_OR_BRACKET = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[][{}]', re.DOTALL)
+_DEPTH_STEPS = {"[": 1, "{": 1, "]": -1, "}": -1}
+_DEPTH_MAX = 100
+_DIGITS_MAX = 300
+_PLACE_END_CHARACTERS = 250
+"""Of a longer place only so much of both ends is kept. It gets into /status, and clients choose the keys."""
 _BETWEEN_WORDS = re.compile(rb"[\s\"',;=<>{}\[\]]+")
 
 
@@ -93,7 +99,12 @@ def differences(one: Snapshot, other: Snapshot, room: Path) -> Iterator[Differen
             with place.open("wb") as file:
                 file.writelines(snapshot.service())
     found = _of_directories(*places) if places[0].is_dir() else _of_files("", *places)
-    yield from (msgspec.structs.replace(place, where=encodable(place.where)) for place in found)
+    yield from (msgspec.structs.replace(place, where=_shown(place.where)) for place in found)
+
+
+def _shown(where: str) -> str:
+    end = _PLACE_END_CHARACTERS
+    return encodable(where if len(where) <= 2 * end else f"{where[:end]}...{where[-end:]}")
 
 
 def first_difference(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> Difference | None:
@@ -147,11 +158,9 @@ def _of_files(name: str, one: Path, other: Path) -> Iterator[Difference]:
         yield from _of_databases(name, one, other)
         return
     try:
-        values = _document(one), _document(other)
-    except (ValueError, ArithmeticError, RecursionError):
+        yield from _of_documents(name, _text(one), _text(other))
+    except (ValueError, ArithmeticError):
         yield from _of_bytes(name, one, other)
-    else:
-        yield from _of_values(name, *values)
 
 
 def _of_bytes(name: str, one: Path, other: Path) -> Iterator[Difference]:
@@ -222,11 +231,46 @@ def _of_rows(table: str, one: sqlite3.Cursor, other: sqlite3.Cursor) -> Iterator
 # --- JSON ------------------------------------------------------------------------------------------------------------
 
 
-def _document(path: Path) -> Any:
-    """Return the values in a file. Raises ValueError if it is no JSON, or too much to be held."""
+def _text(path: Path) -> str:
+    """Return what is in a file. Raises ValueError if it is too much to be held."""
     if path.stat().st_size > limits.DRILL_JSON_BYTES_MAX:
         raise ValueError("too large")
-    return json.loads(path.read_bytes(), parse_float=_exact, parse_constant=_as_text, object_pairs_hook=_members)
+    data = path.read_bytes()
+    return data.decode(json.detect_encoding(data), "surrogateescape")
+
+
+def _of_documents(name: str, *texts: str) -> Iterator[Difference]:
+    """Raises ValueError if one is no JSON. Nothing that a client stores may cause that: no place would be ignored."""
+    try:
+        yield from _of_values(name, *map(_parsed, texts))
+    except RecursionError:
+        yield from _of_values(name, *(_parsed(_shallow(text)) for text in texts))
+
+
+def _parsed(text: str) -> Any:
+    return json.loads(text, parse_float=_exact, parse_int=_integer, parse_constant=_as_text, object_pairs_hook=_members)
+
+
+def _shallow(text: str) -> str:
+    """Return a document in which all that is nested deeper than _DEPTH_MAX has become text."""
+    pieces, depth, start = [], 0, 0
+    for token in _STRING_OR_BRACKET.finditer(text):
+        step = _DEPTH_STEPS.get(token[0], 0)
+        depth += step
+        if step == 1 and depth == _DEPTH_MAX + 1:
+            pieces.append(text[start : token.start()])
+            start = token.start()
+        elif step == -1 and depth == _DEPTH_MAX:
+            pieces.append(json.dumps(f"\0nested {text[start : token.end()]}"))
+            start = token.end()
+    if depth:
+        raise ValueError("brackets are left open")
+    return "".join((*pieces, text[start:]))
+
+
+def _integer(digits: str) -> int | str:
+    """Python refuses to convert thousands of digits."""
+    return int(digits) if len(digits) <= _DIGITS_MAX else _as_text(digits)
 
 
 def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -275,7 +275,7 @@ class Connection(asyncio.Protocol):
             self._finish(self._finishing)
             return
         try:
-            outcome = self._parser.eof()
+            outcome = self._parser.eof(unread=exc is not None and self._sent_body)
         except BadResponse as error:
             self._fail(CallFailed(Fate.BROKEN if self._answering else self._lost, str(error)))
             return
