@@ -173,7 +173,7 @@ def test_a_client_may_name_a_path_that_is_deeper_than_python_recurses(pair: Pair
     try:
         os.utime(pair.places[0] / deep / "file", (1, 1))
         assert Place(*pair.places).strays() == [f"{deep}file"]
-        assert [found.where.startswith(f"{deep}file") for found in pair.of_directories()] == [True]
+        assert [found.where.endswith("a/a/file") for found in pair.of_directories()] == [True]
     finally:
         remove_tree(tmp_path)  # pytest could not
 

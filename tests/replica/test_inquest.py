@@ -181,6 +181,33 @@ async def test_a_command_that_got_503_is_left_out_if_a_replay_twice_gets_no_answ
         await copy.close()
 
 
+async def test_a_contract_service_that_goes_on_from_its_own_state_has_it_left_out_too() -> None:
+    copy, stored = Copy("contract", call_seconds=0.3), [0]
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"2":
+            if len(copy.process.lives) > 1:
+                await hang(request, writer)
+            else:
+                writer.write(http(b"", 503))
+            return
+        if request.body:
+            stored[0] = int(request.fields["log-index"])
+        writer.write(http(b"" if request.body else b'{"index": %d}' % stored[0]))
+
+    copy.tiny.answer = answer
+    copy.deliver(1, 2, 3)
+    copy.run()
+    try:
+        await copy.ready(3)
+        stored[0] = 0  # it has lost its state, and then keeps it again
+        await copy.process.kill()
+        await until(lambda: len(copy.process.lives) > 2 and copy.recovery.ready)
+        assert stored == [3]
+    finally:
+        await copy.close()
+
+
 async def test_streams_do_not_keep_a_hanging_command_that_got_503_from_being_left_out() -> None:
     """Their clients come back at each start, and the service's silence could be their doing."""
     copy = Copy(call_seconds=1.0)

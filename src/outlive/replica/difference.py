@@ -241,10 +241,14 @@ def _text(path: Path) -> str:
 
 def _of_documents(name: str, *texts: str) -> Iterator[Difference]:
     """Raises ValueError if one is no JSON. Nothing that a client stores may cause that: no place would be ignored."""
+    told: set[Difference] = set()
     try:
-        yield from _of_values(name, *map(_parsed, texts))
+        for place in _of_values(name, *map(_parsed, texts)):
+            told.add(place)
+            yield place
     except RecursionError:
-        yield from _of_values(name, *(_parsed(_shallow(text)) for text in texts))
+        found = _of_values(name, *(_parsed(_shallow(text)) for text in texts))
+        yield from (place for place in found if place not in told)
 
 
 def _parsed(text: str) -> Any:

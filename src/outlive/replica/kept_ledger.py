@@ -5,7 +5,7 @@ while they are loading, they would agree on the refusals: every write that was a
 
 Each change is appended to a file before anybody is told, without an fsync: what a process wrote, the kernel has. The
 disk has it about a second later. After a power cut the last changes may be missing: what is there holds, but there may
-have been more. Only a failure (5xx) waits for the disk. A replay may not give it again: the request would succeed then,
+have been more. Only a server error waits for the disk. A replay may not give it again: the request would succeed then,
 and could take the place of a write that was answered later.
 
     file      kind of digests, boot id of the kernel, `forgotten_until`, changes

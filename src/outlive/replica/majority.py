@@ -153,13 +153,13 @@ class Majority:
         """The last command that a service which keeps its own state may have stored."""
         self._loop = asyncio.get_running_loop()
         self._stood_at = self._loop.time()
-        """When the service was started, or its state was put in."""
+        """When the service was started, or its state was put in; not when a `contract` one went on where it stood."""
         self.since_ms = 0
         """The same by the clock that most replicas have, for peers."""
         self.last_set_aside: Letter | None = None
         """The last command that was set aside after this copy had answered it. A rebuild takes long to get there."""
         self.serves = False
-        """Since the service was started, it has answered a command with something else than 503."""
+        """Since `_stood_at`, the service has answered a command with something else than 503."""
         self.believes_503 = options.believes_503
         """It is known that the service does not load; else it may, as long as `_may_be_loading` says so."""
         self.had_time_to_load = False

@@ -69,6 +69,7 @@ class Rebuilds:
         self.pause = min(max(now - self._failing_since, limits.BACKOFF_SECONDS_MIN), limits.LOADING_SECONDS_MAX)
 
     def _is_one_too_many(self, trouble: Trouble) -> bool:
+        # During a halt the operator knows already, and each further command would only make one more letter.
         often = self._in_a_row + 1 >= DIFFERENCES_MAX and self._majority.rulings.halting is None
         return often or trouble.at == self._last.at
 

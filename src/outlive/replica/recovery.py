@@ -238,7 +238,8 @@ class Recovery:
         if trouble.blame == "request":
             self._blame_request()
         elif trouble.status == 503 and self._rebuilds.pause < limits.LOADING_SECONDS_MAX:
-            self._reset_restore_counts()  # or a sound snapshot is given up before the service had its time to load
+            # Or a sound snapshot is given up before the service had its time to load. A 500 may come of the snapshot.
+            self._reset_restore_counts()
         return self._rebuilds.judge(trouble, self._loop.time())
 
     async def _catch_up(self) -> None:

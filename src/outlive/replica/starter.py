@@ -123,6 +123,8 @@ class Starter:
         known = max(self._applier.applied, self._majority.agreement.recalled)
         if not self.began_with <= self._applier.applied <= last or self._majority.agreement.differs:
             await self._remember(snapshot)
+        else:  # the applier stands where it stood, but a 503 that got no answer has to be decided on
+            self._majority.agreement.omissions.restart(self.began_with)
         self._choosing = False
         if not await self._log_reaches(last):
             return False
