@@ -147,7 +147,7 @@ def test_chance_that_no_answer_shows_is_found_in_the_state_and_no_write_follows(
     assert b"/id (random ids)" in noted.until_refused().body
     found = statuses(noted.cluster)
     (one, *_) = drilled(found, "parted")
-    assert one["snapshots"]["drill"]["why"].endswith("/id; the likely cause: random ids")
+    assert "/id; the likely cause: random ids" in one["snapshots"]["drill"]["why"]
     assert one["log_kept"]
     assert {one["log_begins"] for one in found} == {0}
 

@@ -18,8 +18,8 @@ from tests.e2e.test_drill import STORED
 from tests.ops.running import SERVICE, START_SECONDS_MAX, Running, all_in
 
 from outlive.config import RouteConfig, RunConfig, SnapshotConfig, load_sidecar
-from outlive.errors import Misuse
-from outlive.ops import ports, supervisor
+from outlive.errors import Misuse, NetworkRefused
+from outlive.ops import health_commands, ports, supervisor
 from outlive.ops.layout import refuse_missing_program
 from outlive.ops.mounts import HOME
 from outlive.ops.project import Project
@@ -139,7 +139,8 @@ def test_a_refused_identity_is_final(start: Callable[..., Running]) -> None:
         run.ask("/replicas/r3/kill", "POST")
     assert "r3 stopped (it was refused its identity)" in run.log.read_text()
     assert not rows["r3"]["lost_directory"]
-    assert rows["r3"]["refused_to_start"]
+    with pytest.raises(NetworkRefused, match="r3 has stopped for good"):
+        health_commands.wait(timeout=10, data_dir=run.directory.path)
     shutil.rmtree(run.directory.replica("r3"))
     run.wait(lambda rows: rows["r3"]["lost_directory"])
 

@@ -118,7 +118,9 @@ def test_checkpoints_that_fail_are_named() -> None:
 
 def test_what_a_restored_service_may_lack_is_said_once() -> None:
     (line,) = view.doubts([READY, READY | {"may_lack": "/orders"}, READY | {"may_lack": "/orders"}])
-    assert line.endswith("right only for a migration: /orders")
+    assert line.endswith("has migrated it: /orders")
+    (line,) = view.doubts([READY, READY, READY | {"name": "r3", "may_lack": "/orders"}])
+    assert line.endswith("`outlive members replace r3`")
 
 
 def test_why_a_copy_is_rebuilt_is_said() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sqlite3
+import struct
 import subprocess
 import time
 import uuid
@@ -202,6 +203,45 @@ def close() -> Iterator[None]:
     yield
     while LEFT_OPEN:
         LEFT_OPEN.pop().close()
+
+
+def uploaded(pair: Pair, made_by: str, *, differing: bool) -> None:
+    """Put a database there as a client may have made it, with any text for its table."""
+    for number, place in enumerate(pair.places):
+        with closing(sqlite3.connect(place / "upload.db")) as database:
+            database.execute("CREATE TABLE QQQQ (a)")
+            database.execute("INSERT INTO QQQQ VALUES (?)", (number * differing,))
+            database.execute("PRAGMA writable_schema = ON")
+            database.execute("UPDATE sqlite_master SET sql = ?", (made_by,))
+            database.commit()
+        (place / "other").write_text(place.name)
+
+
+@pytest.mark.parametrize("differing", [False, True])
+def test_an_uploaded_journal_deletes_no_file(pair: Pair, tmp_path: Path, differing: bool) -> None:
+    """SQLite unlinks the super-journal that a hot journal names, wherever that is."""
+    precious, magic = tmp_path / "precious", bytes.fromhex("d9d505f920a163d7")
+    precious.write_text("acknowledged")
+    name, head = os.fsencode(precious), (magic + struct.pack(">5I", 0, 0, 2, 512, 4096)).ljust(512, b"\0")
+    uploaded(pair, "CREATE TABLE QQQQ (a)", differing=differing)
+    for place in pair.places:
+        tail = struct.pack(">I", 262145) + name + struct.pack(">2I", len(name), sum(name)) + magic
+        (place / "upload.db-journal").write_bytes(head + tail)
+    assert [found.where for found in pair.of_directories()] == ["other", *["upload.db"] * differing]
+    assert precious.exists()
+
+
+def test_an_uploaded_database_runs_no_code_of_its_own(pair: Pair) -> None:
+    """A virtual column may take hours. This one only fails, which would have the bytes compared."""
+    uploaded(pair, "CREATE TABLE QQQQ (a, b AS (json(a || '{')))", differing=True)
+    assert str(pair.of_directories()[-1]) == "upload.db, table QQQQ, row 1, column a"
+
+
+def test_a_database_whose_names_are_no_text_is_compared_by_its_bytes(pair: Pair) -> None:
+    uploaded(pair, "CREATE TABLE QQQQ (a)", differing=True)
+    for file in (place / "upload.db" for place in pair.places):
+        file.write_bytes(file.read_bytes().replace(b"QQQQ", b"caf\xe9"))
+    assert [found.where for found in pair.of_directories()] == ["other", "upload.db"]
 
 
 def test_a_database_is_its_rows_whatever_its_files_look_like(pair: Pair) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
 
@@ -240,6 +241,15 @@ async def test_a_peers_snapshot_does_not_stay_where_a_drill_finds_no_room(
         await cluster.goes_on(DISTANCE)
         await until(lambda: put_off(logs))
     assert not fetched[0].path.exists()
+
+
+async def test_the_two_copies_that_differ_are_named(cluster: Cluster) -> None:
+    for member in cluster.members:
+        member.report = PARTED
+    await cluster.goes_on(DISTANCE)
+    await until(lambda: any(member.parted for member in cluster.members))
+    (one,) = cluster.drilled()
+    assert re.search(rf"r{one.copy.me} was compared with r[^{one.copy.me}]:", one.drill.statistics().why)
 
 
 async def test_states_of_two_versions_may_differ_without_stopping_writes(cluster: Cluster) -> None:

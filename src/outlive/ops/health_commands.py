@@ -110,6 +110,8 @@ def _missing(state: str, data_dir: Path | None, admin: str | None, tls: Path | N
     except NetworkRefused as error:
         return error.what
     late = [row for row in rows if row["state"] != state]
+    if gone := [row for row in late if row.get("refused_to_start") or row.get("lost_directory")]:
+        raise NetworkRefused(f"{gone[0]['name']} has stopped for good", "see `outlive status`")
     return "; ".join(f"{row['name']} {row.get('progress') or 'is ' + row['state']}" for row in late)
 
 

@@ -172,7 +172,7 @@ def troubles(rows: Sequence[Row]) -> list[str]:
 def doubts(rows: Sequence[Row]) -> list[str]:
     """What an operator has to look at, though it may be as it should."""
     lacks = dict.fromkeys(filter(None, (row.get("may_lack") for row in rows)))
-    lines = [f"the state may differ from its snapshot, which is right only for a migration: {why}" for why in lacks]
+    lines = [_may_lack(why, rows) for why in lacks]
     if differed := "; ".join(f"{row['name']} differs {row['differed']}" for row in rows if row.get("differed")):
         lines.append(f"the copies had parted when this run began: {differed} - {PARTED_HINT}")
     failing = dict.fromkeys(filter(None, (row.get("may_be_lost") for row in rows)))
@@ -188,6 +188,13 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     if files := ", ".join(dict.fromkeys(file for row in rows for file in row.get("not_replicated", ()))):
         lines.append(f"the service writes files that are not replicated, and are lost with their machine: {files}")
     return lines
+
+
+def _may_lack(why: str, rows: Sequence[Row]) -> str:
+    names = [row["name"] for row in rows if row.get("may_lack") == why]
+    line = f"the state may differ from its snapshot, which is a loss unless a new version has migrated it: {why}"
+    way_out = f"only at {', '.join(names)}: if the others hold more, `outlive members replace {names[0]}`"
+    return f"{line} - {way_out}" if 2 * len(names) < len(rows) else line
 
 
 def message(line: str, head: str, body: bytes) -> str:

@@ -137,7 +137,8 @@ class ResponseParser:
         if self._headed is not None and unread and self._headed[0] >= 400:
             return self._complete(self._headed[0], b"", b"")
         where = "in the middle of its answer" if self.started else "without an answer"
-        raise BadResponse(f"the service closed the connection {where}")
+        cause = ", perhaps since it has not read the request's body" if unread and self.started else ""
+        raise BadResponse(f"the service closed the connection {where}{cause}")
 
     def _advance(self, method: bytes) -> Outcome | None:
         while self._headed is None:

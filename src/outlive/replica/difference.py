@@ -4,7 +4,8 @@ A state is compared as what it is: a directory file by file, an SQLite database 
 equal states need not be equal bytes: a database is laid out by its history, and an object has no order. What is none of
 these is compared by its bytes.
 
-Databases are opened, and whole documents held in memory: this is work for a process of its own.
+Databases are opened, and whole documents held in memory: this is work for a process of its own. Clients may have made
+any of it, so nothing in a state may end a comparison, keep it busy for long, or have it touch a file elsewhere.
 """
 
 from __future__ import annotations
@@ -37,6 +38,9 @@ ORDER = "the order of its items"
 CHANCE, CLOCK, IDS = "chance", "the clock", "random ids"
 
 _SQLITE = b"SQLite format 3\0"
+_JOURNAL_MAGIC = bytes.fromhex("d9d505f920a163d7")
+_STORED_COLUMNS = "SELECT name FROM pragma_table_xinfo(?) WHERE hidden != 2"
+"""A virtual column is computed from the others, which may take any time."""
 _SCHEMA = "SELECT type, name, sql FROM sqlite_master UNION SELECT 'pragma', 'user_version', * FROM pragma_user_version"
 _BESIDE_SQLITE = ("-wal", "-shm", "-journal")
 """Files that belong to the database of the same name, which is read together with them."""
@@ -91,7 +95,8 @@ def differences(one: Snapshot, other: Snapshot, room: Path) -> Iterator[Differen
     """
     if one.manifest.service == other.manifest.service:
         return
-    places = room / "one", room / "other"
+    filecmp.clear_cache()  # it goes by path, size and time, and a room may be used again
+    places = room.resolve() / "one", room.resolve() / "other"
     for snapshot, place in zip((one, other), places, strict=True):
         if snapshot.manifest.driver == DirectoryDriver.name:
             DirectoryDriver(place).restore(snapshot.service_size, snapshot.service())
@@ -136,8 +141,13 @@ def _of_directories(one: Path, other: Path) -> Iterator[Difference]:
             yield Difference(name, "which is another kind of file", CHANCE)
         elif kinds[0]:
             yield from _of_metadata(name, one / name, other / name)
-            if kinds[0] == "file" and (name in databases or not filecmp.cmp(one / name, other / name, shallow=False)):
+            parts = [name + end for end in ("", *_BESIDE_SQLITE)] if name in databases else [name]
+            if kinds[0] == "file" and not all(_is_same_file(one / part, other / part) for part in parts):
                 yield from _of_files(name, one / name, other / name)
+
+
+def _is_same_file(one: Path, other: Path) -> bool:
+    return filecmp.cmp(one, other, shallow=False) if one.exists() and other.exists() else one.exists() == other.exists()
 
 
 def _of_metadata(name: str, one: Path, other: Path) -> Iterator[Difference]:
@@ -184,10 +194,22 @@ class _Text(bytes):
 
 
 def _is_database(path: Path) -> bool:
+    """Say whether this is one that can be opened without harm to any file outside its directory."""
     if not path.is_file():
         return False
     with path.open("rb") as file:
-        return file.read(len(_SQLITE)) == _SQLITE
+        if file.read(len(_SQLITE)) != _SQLITE:
+            return False
+    beside = [*filter(os.path.lexists, (f"{path}{end}" for end in _BESIDE_SQLITE))]
+    is_plain = all(os.path.realpath(one) == one and os.path.isfile(one) for one in (str(path), *beside))
+    return is_plain and not any(map(_names_super_journal, beside))
+
+
+def _names_super_journal(path: str) -> bool:
+    """SQLite deletes the file that a hot journal names at its end ("Atomic Commit In SQLite", §5)."""
+    with Path(path).open("rb") as file:
+        file.seek(max(0, file.seek(0, os.SEEK_END) - len(_JOURNAL_MAGIC)))
+        return file.read() == _JOURNAL_MAGIC
 
 
 def _of_databases(name: str, one: Path, other: Path) -> Iterator[Difference]:
@@ -203,17 +225,22 @@ def _of_databases(name: str, one: Path, other: Path) -> Iterator[Difference]:
                     continue
                 title = table.decode()
                 yield from _of_rows(f"{name or WHOLE}, table {title}", _rows(first, title), _rows(second, title))
-    except sqlite3.Error:
+    except (sqlite3.Error, UnicodeDecodeError):
         yield from _of_bytes(name, one, other)
 
 
 def _rows(database: sqlite3.Connection, table: str) -> sqlite3.Cursor:
     """Return the rows with their rowids, which a service may use as ids without declaring them."""
-    source = 'FROM "{}"'.format(table.replace('"', '""'))
+    columns = ", ".join(_quoted(name.decode()) for (name,) in database.execute(_STORED_COLUMNS, (table,)))
+    source = f"FROM {_quoted(table)}"
     try:
-        return database.execute(f"SELECT *, _rowid_ {source}")
+        return database.execute(f"SELECT {columns}, _rowid_ {source}")
     except sqlite3.OperationalError:  # WITHOUT ROWID
-        return database.execute(f"SELECT * {source}")
+        return database.execute(f"SELECT {columns} {source}")
+
+
+def _quoted(name: str) -> str:
+    return '"{}"'.format(name.replace('"', '""'))
 
 
 def _of_rows(table: str, one: sqlite3.Cursor, other: sqlite3.Cursor) -> Iterator[Difference]:

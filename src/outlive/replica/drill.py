@@ -105,6 +105,8 @@ class Drill:
         self._taken: list[Slot] = []
         """Checkpoints of this replica since the last snapshot that was tried. None is from before this process: another
         version of the service would give it out in other words."""
+        self._offered_by: dict[Slot, ReplicaId] = {}
+        """Whose snapshots the present drill may be given."""
         self._tried: Slot = 0
         self._put_off: Slot = 0
         """The last checkpoint when a drill could not take place, or was killed: the next one would be at once, too."""
@@ -179,7 +181,9 @@ class Drill:
         """
         last, loop = self._taken[-1], asyncio.get_running_loop()
         patient_until = loop.time() + limits.SNAPSHOT_HEARD_SECONDS
+        self._offered_by = {}
         while True:
+            self._offered_by |= {slot: peer for peer, slot in self._transfer.live().items()}
             held, offered = self._store.held, [slot for slot in self._transfer.live().values() if slot]
             if held:
                 start = next((snapshot for snapshot in held if snapshot.slot <= last), held[-1])  # or the oldest
@@ -243,6 +247,10 @@ class Drill:
         before, self._tried = self._statistics.result, start.slot
         parted = report.difference if report.result == "parted" else None
         why = report.why if parted is None else f"{parted}; the likely cause: {parted.cause}"
+        if parted is not None and end.slot not in self._taken and (peer := self._offered_by.get(end.slot)):
+            why += (
+                f"; r{self._me} was compared with r{peer}: if just one of them is wrong, `outlive members replace` it"
+            )
         self._statistics = DrillStatistics(report.result, why, start.index, end.index)
         facts = {"restored": start.index, "compared": end.index} | ({"why": why} if why else {})
         if report.result == "passed":
