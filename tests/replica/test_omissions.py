@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.replica.three import answer
 
+from outlive.replica.answers import NOT_EXECUTED, UNKNOWN
 from outlive.replica.omissions import ONE_BY_ONE_MAX, Omissions, choose
 from outlive.types import Index
 
@@ -47,6 +48,15 @@ def test_a_503_here_is_never_a_reason() -> None:
     """This copy may be loading."""
     omissions = Omissions()
     assert [replay(omissions, {1: (500, 503)}) for _ in range(2)] == [[], []]
+
+
+@pytest.mark.parametrize("ours", [UNKNOWN, NOT_EXECUTED])
+def test_no_answer_of_the_service_is_no_success(ours: bytes) -> None:
+    """A `contract` copy forgets its answers at a restart. It would lack what the request changed before it failed."""
+    omissions = Omissions()
+    omissions.note_answer(1, ours, answer(500), excused=True)
+    omissions.restart(0)
+    assert not omissions.failure_for(1, answer(500))
 
 
 def test_a_refusal_is_left_out_only_if_it_is_excused() -> None:

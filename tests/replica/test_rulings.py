@@ -153,6 +153,18 @@ async def test_no_operator_is_called_while_the_replay_has_not_come_to_the_suspec
     await until(lambda: view.rulings.undecided == 2)
 
 
+async def test_no_operator_is_called_while_the_trial_goes_on(three: Three) -> None:
+    """With a long `call_seconds` it takes minutes."""
+    rulings = three.views[ONE].rulings
+    rulings.failed(1, "ended")
+    assert rulings.admit(1)
+    for _ in range(20):
+        await asyncio.sleep(limits.UNDECIDED_SECONDS / 10)
+        assert not rulings.undecided
+    three.answer(ONE, 1)
+    await until(lambda: rulings.undecided == 1)
+
+
 async def test_a_command_that_hangs_a_majority_is_set_aside_at_once(three: Three) -> None:
     three.answer(THREE, 1)
     for me in (ONE, TWO):

@@ -255,7 +255,7 @@ def _agree(one: bytes, other: bytes) -> bool:
 def told_by_majority(told: Collection[bytes], majority: int) -> bytes:
     """Return the digests that so many agree on, from the first up to where one of them ends or differs.
 
-    Nobody knows an answer that nobody tells but as forgotten: that is taken as it is.
+    If a majority has forgotten an answer, and nobody tells one, UNKNOWN is agreed.
     """
     counts = Counter(digests[:DIGEST_BYTES] for digests in told)
     forgotten = counts.pop(UNKNOWN, 0)

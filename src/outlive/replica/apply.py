@@ -274,7 +274,7 @@ class Applier:
 
     @property
     def is_trying(self) -> bool:
-        """Whether a command is in question. Streams and passed calls wait, or a silence could be their doing."""
+        """Whether a command is in question. Streams and passed calls are refused, or they might cause a silence."""
         return self.majority.rulings.in_question or self.applied < self.alone_until
 
     @property

@@ -358,8 +358,8 @@ class Majority:
         if answered is not None and answered.command.method and ruling is not None and ruling.blamed == index:
             self.last_set_aside = letter(index, answered.command, ruling.cause, ruling.differing)
         agreement = self.agreement
-        # The ruling came after all that an earlier life answered. That one may have answered this command, though the
-        # ledger no longer says so because it was excused.
+        # The log is being read, so `known` is where the ruling stands: after all that an earlier life answered. That
+        # one may have answered this command, though the ledger no longer says so because it was excused.
         is_news = index <= agreement.recalled < self.ahead.known
         if agreement.in_contract_state and (is_news or agreement.has_answer(index)):
             self.wrong.set(index)  # an earlier life may have executed it, and such a service has kept that

@@ -25,7 +25,15 @@ from typing import NamedTuple
 
 import structlog
 
-from outlive.replica.answers import SAID_503, is_made_good, may_have_failed, status_of, surely_failed
+from outlive.replica.answers import (
+    NOT_EXECUTED,
+    SAID_503,
+    UNKNOWN,
+    is_made_good,
+    may_have_failed,
+    status_of,
+    surely_failed,
+)
 from outlive.types import Index
 
 log = structlog.get_logger(room="replica")
@@ -82,18 +90,21 @@ class Omissions:
 
         agreed                      here                   it is left out
         anything                    the same               no, and an earlier accident is forgotten
+        anything                    forgotten, or none     no: nothing was seen
         5xx, but not 502            success                yes
         5xx, but not 502            4xx                    the second time
         503                         another 5xx            the second time
         a failure that is excused   any other status       yes, or only some copies would execute it
         anything else               anything               no: this copy differs
         """
+        if ours in (UNKNOWN, NOT_EXECUTED):
+            return
         status = status_of(agreed)
         if ours == agreed:
             self._found_before.discard(index)
         elif is_made_good(agreed, ours):
             self._found[index] = Finding(status, may_be_accident=may_have_failed(ours))
-        elif excused and surely_failed(agreed) and status_of(ours) not in (0, status):  # 0: it is forgotten
+        elif excused and surely_failed(agreed) and status_of(ours) != status:
             self._found[index] = Finding(status, may_be_accident=False)
 
     def note_no_answer(self, index: Index) -> None:

@@ -476,8 +476,9 @@ class Rulings:
 
     def _look_for_undecided(self, index: Index, now: float) -> None:
         """Tell of the first command that is not agreed, if it is in question and nothing comes of that for long."""
-        replaying = self._agreement.executed < index - 1  # its trial is yet to come
-        if self._next.at != index or replaying or self.of(index) is not None or not self.is_suspect(index):
+        executed = self._agreement.executed
+        awaits_trial = executed < index - 1 or executed < index == self._trying  # or its end, which may take minutes
+        if self._next.at != index or awaits_trial or self.of(index) is not None or not self.is_suspect(index):
             self._next, self.undecided = _Since(index, now), 0
         elif not self.undecided and now - self._next.began_at > limits.UNDECIDED_SECONDS:
             self.undecided = index
