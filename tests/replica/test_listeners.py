@@ -62,6 +62,27 @@ async def test_only_who_shares_a_socket_with_a_child_is_a_master(port: int) -> N
     assert (late.pid in found) == (port == 1)
 
 
+POOLED = """
+import os, socket, sys
+server = socket.create_server(("127.0.0.1", 0))
+if not os.fork() and (pool := os.fork()) and (job := os.fork()):
+    print(os.getpid(), pool, job, flush=True)
+sys.stdin.read()
+"""
+
+
+async def test_a_worker_that_has_a_process_pool_is_no_master() -> None:
+    """The end of each job that it forks would be the end of the service."""
+    master = await start(POOLED)
+    assert master.stdout is not None
+    worker, pool, job = map(int, (await master.stdout.readline()).split())
+    assert listening([job])
+    found = siblings(listening([master.pid, worker, pool]))
+    os.killpg(master.pid, signal.SIGKILL)
+    await master.wait()
+    assert found == {}
+
+
 async def test_who_lives_is_known_when_descriptors_have_run_out() -> None:
     """It is asked when an answer comes, which an error would lose."""
     process = await start("input()")

@@ -127,7 +127,7 @@ class Supervisor:
                     self._compare_last_snapshots(cluster)
         cluster = directory.admit(cluster, version, keep_log=keep_log, ignored=ignored, contract=contract)
         if cluster.left_at is not None:
-            note(f"this data was left at a deploy, and lacks later writes in {directory.path.parent}")
+            note(f"this data was left at a deploy, and lacks whatever was written in {directory.path.parent} since")
         if directory.kept is not None:
             note(f"another version goes on; the one before can be run with --data-dir {directory.kept}")
         for warning in directory.warnings:

@@ -12,6 +12,7 @@ import asyncio
 import contextlib
 import glob
 import os
+import time
 from collections.abc import Collection, Iterable, Mapping
 
 import psutil
@@ -21,6 +22,8 @@ from outlive.addresses import Address
 Listeners = Mapping[int, set[Address]]
 """Where processes listen."""
 UNSEEN: Address = ("", 0)
+LATE_WORKER_SECONDS = 0.25
+"""How often a service is looked at for new workers. One that is younger may be a short job, and waits a look."""
 _NODE_WORKER = "NODE_UNIQUE_ID"
 """In the environment of those that Node's cluster module starts, as pm2 does: the first process listens for them."""
 
@@ -70,10 +73,14 @@ def has_late_sibling(listeners: Listeners, since: float) -> bool:
 
 
 def siblings(listeners: Listeners) -> Listeners:
-    """Return the other workers of a server that forks them. A master shares a socket with a child. Blocks."""
+    """Return the other workers of a server that forks them. Blocks.
+
+    A master shares a socket with a child. So does a worker that has a process pool, but that is a master's child.
+    """
     with contextlib.suppress(psutil.Error):  # one has ended, which `Lives` tells
         parents = ((psutil.Process(pid).ppid(), places) for pid, places in listeners.items())
         masters = {pid for pid, places in parents if pid in listeners and places & {UNSEEN, *listeners[pid]}}
+        masters -= {pid for pid in masters if psutil.Process(pid).ppid() in masters}
         children = [child for pid in masters for child in psutil.Process(pid).children() if child.pid not in listeners]
         return listening(child.pid for child in children)
     return {}
@@ -93,6 +100,8 @@ def late_children(listeners: Listeners) -> tuple[list[int], list[int]]:
     workers = [pid for pid, places in siblings(listeners).items() if UNSEEN not in places]
     children = [child for child in children if child.pid not in workers]
     held, places = set().union(*listeners.values()) - {UNSEEN}, listening(child.pid for child in children)
+    born_by = time.clock_gettime(time.CLOCK_BOOTTIME) - LATE_WORKER_SECONDS
+    workers = [pid for pid in workers if _started_at(pid) <= born_by]
     return workers, [child.pid for child in children if held & places.get(child.pid, set()) or _is_node_worker(child)]
 
 

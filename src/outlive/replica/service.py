@@ -28,6 +28,7 @@ from outlive.addresses import join_address, split_address
 from outlive.errors import Misuse, NetworkRefused
 from outlive.replica.heartbeat import ASK_SECONDS, LOOK_SECONDS, lack, listens
 from outlive.replica.listeners import (
+    LATE_WORKER_SECONDS,
     UNSEEN,
     Listeners,
     Lives,
@@ -56,8 +57,6 @@ BACKEND_SECONDS_MAX = 10.0
 """How long a start waits for busy processes to listen. Some never do."""
 EXIT_SECONDS_MAX = 10.0
 """A service that drops a call, and then neither reacts nor ends for so long, is taken to live."""
-LATE_WORKER_SECONDS = 0.25
-"""How often a service is looked at for workers that it has started since it came up."""
 Prepare = Callable[[], Awaitable[None]]
 """Puts the service's directory in order while nothing of the service runs."""
 
