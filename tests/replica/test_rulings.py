@@ -20,6 +20,7 @@ from outlive.errors import LogsDiffer, StorageBroken
 from outlive.replica.answers import AnswerDigest
 from outlive.replica.letters import letter
 from outlive.replica.notes import Report, Resume, SetAside, Unrepeatable, note_command, note_of
+from outlive.replica.rulings import Rulings
 from outlive.replica.sessions import SessionTable
 from outlive.types import Index, Outcome, ReplicaId
 from outlive.wire import decode_batch
@@ -139,6 +140,13 @@ async def test_a_copy_tries_what_one_peer_has_answered_though_another_has_report
     await until(lambda: three.views[TWO].agreement.agreed == 1)
 
 
+async def assert_no_operator_is_called(rulings: Rulings) -> None:
+    """Look for twice the time after which one would be."""
+    for _ in range(20):
+        await asyncio.sleep(limits.UNDECIDED_SECONDS / 10)
+        assert not rulings.undecided
+
+
 async def test_no_operator_is_called_while_the_replay_has_not_come_to_the_suspect(three: Three) -> None:
     view = three.views[ONE]
     for me in three.views:
@@ -146,9 +154,7 @@ async def test_no_operator_is_called_while_the_replay_has_not_come_to_the_suspec
     await until(lambda: view.agreement.agreed == 1)
     view.rulings.failed(2, "ended")
     view.restart(0, 0, three.orderings[ONE].membership, SessionTable())
-    for _ in range(20):
-        await asyncio.sleep(limits.UNDECIDED_SECONDS / 10)
-        assert not view.rulings.undecided
+    await assert_no_operator_is_called(view.rulings)
     three.answer(ONE, 1)
     await until(lambda: view.rulings.undecided == 2)
 
@@ -158,9 +164,7 @@ async def test_no_operator_is_called_while_the_trial_goes_on(three: Three) -> No
     rulings = three.views[ONE].rulings
     rulings.failed(1, "ended")
     assert rulings.admit(1)
-    for _ in range(20):
-        await asyncio.sleep(limits.UNDECIDED_SECONDS / 10)
-        assert not rulings.undecided
+    await assert_no_operator_is_called(rulings)
     three.answer(ONE, 1)
     await until(lambda: rulings.undecided == 1)
 

@@ -60,11 +60,11 @@ class Version(msgspec.Struct, frozen=True):
         names = self.files.keys() | other.files.keys()
         changed = sorted(name for name in names if self.files.get(name) != other.files.get(name))
         more = f" and {len(changed) - NAMES_MAX} more" if len(changed) > NAMES_MAX else ""
-        marks = dict.fromkeys(names - self.files.keys(), " (new)") | dict.fromkeys(
-            names - other.files.keys(), " (gone)"
-        )
-        named = ", ".join(name + marks.get(name, "") for name in changed[:NAMES_MAX])
+        named = ", ".join(name + self._mark(name, other) for name in changed[:NAMES_MAX])
         return f"{named}{more} changed since {since}"
+
+    def _mark(self, name: str, other: Version) -> str:
+        return " (new)" if name not in self.files else " (gone)" if name not in other.files else ""
 
 
 class Stopped(NamedTuple):

@@ -75,6 +75,7 @@ PARTED_HINT = (
 )
 NO_MAJORITY = "too many replicas have stopped: `outlive logs` says why; if their data is lost, `outlive members rescue`"
 _PLAIN_WIDTH = 10_000
+"""Where no terminal is, a row is one line: scripts cut it up."""
 _ENDLESS_CODE = re.compile(r"\x1b\[[\d;]{100,}m")
 """Rich raises at a colour of thousands of digits."""
 _WAITING_MAX = 1000

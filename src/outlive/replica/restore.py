@@ -49,7 +49,7 @@ class Doubt(NamedTuple):
     """The version that took the snapshot is known to leave state out."""
 
 
-class _Passed(NamedTuple):
+class _Doubted(NamedTuple):
     """The newest snapshot after which a command got a wrong answer."""
 
     snapshot: Snapshot
@@ -97,7 +97,7 @@ class Restorer:
         """Those that took the snapshots which were given up."""
         self._restored: Snapshot | None = None
         """What the present service was given."""
-        self._went_back_from: _Passed | None = None
+        self._doubted: _Doubted | None = None
         self._all_failed = False
         """Every snapshot here was given up in this start, so an earlier one is no way out."""
         self.tried: Counter[bytes] = Counter()
@@ -188,19 +188,19 @@ class Restorer:
         snapshot = self._restored
         is_own = snapshot is not None and snapshot.manifest.version == self.version
         if snapshot and is_own and snapshot.slot > self._store.proven and self._can_start_before(snapshot):
-            self._went_back_from = self._went_back_from or _Passed(snapshot, command, request)
+            self._doubted = self._doubted or _Doubted(snapshot, command, request)
             self._store.doubt(snapshot)
             return True
-        self._went_back_from = None
+        self._doubted = None
         return False
 
     def note_ready(self, excused: Excuses) -> None:
         """Learn that the copy has given the agreed answers. If that took an earlier start, the snapshot is to blame."""
-        passed, self._went_back_from = self._went_back_from, None
-        if passed is not None and passed.command not in excused:
-            why = LACKS_STATE % passed.request
-            log.error("a snapshot leaves state out", index=passed.snapshot.index, why=why)
-            self._give_up(passed.snapshot, why)
+        doubted, self._doubted = self._doubted, None
+        if doubted is not None and doubted.command not in excused:
+            why = LACKS_STATE % doubted.request
+            log.error("a snapshot leaves state out", index=doubted.snapshot.index, why=why)
+            self._give_up(doubted.snapshot, why)
 
     def _can_start_before(self, snapshot: Snapshot, *, lacking: bool = False) -> bool:
         """A new version may differ from the last on purpose. It need not understand what a still older one took.
