@@ -18,8 +18,9 @@ from tests.ordering.cluster import until
 from outlive import limits
 from outlive.errors import Misuse
 from outlive.files.errands import LOST, Errands
-from outlive.files.outside import UNKNOWN, Elsewhere
-from outlive.types import ReplicaId
+from outlive.files.outside import UNKNOWN, Elsewhere, Replacement
+from outlive.files.reigns import Reign
+from outlive.types import Index, ReplicaId
 
 WRITE = (
     "import sqlite3; sqlite3.connect('notes.db', isolation_level=None).execute('INSERT INTO notes VALUES (1, 2, 3)')"
@@ -109,6 +110,25 @@ async def test_other_files_take_the_place_of_the_services_and_those_are_kept(tri
     one, two = (tree(life.copy.mirror.image.files) for life in trio.lives.values())
     assert "readme" not in one
     await until(lambda: one == two)
+
+
+async def test_an_import_that_comes_just_as_a_reign_begins_waits_for_its_own(trio: Trio, tmp_path: Path) -> None:
+    """It ends that reign, which must not begin it: the operator would hear that the outcome is unknown."""
+    await trio.start()
+    await trio.ask("POST", "old")
+    executor = errands(trio, trio.executing())._executor
+    done: asyncio.Future[Index | Misuse] = asyncio.get_running_loop().create_future()
+
+    async def serve_after_import(reign: Reign) -> None:
+        del vars(executor)["_serve"]
+        executor.begin_with(Replacement(notebook(tmp_path / "new", "new"), tmp_path / "before", done))
+        await executor._serve(reign)
+
+    vars(executor)["_serve"] = serve_after_import
+    executor._me = executor._me._replace(life=b"another reign")
+    await until(done.done)
+    assert isinstance(done.result(), int)
+    assert await trio.ask("GET") == ["new"]
 
 
 async def test_who_dies_while_it_replaces_files_leaves_the_old_ones(trio: Trio, tmp_path: Path) -> None:

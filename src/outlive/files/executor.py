@@ -188,6 +188,8 @@ class Executor:
             # The copy of a project has no links that lead out of it but to its libraries, which stay where they are.
             first = contents(os.fsencode(own)) if self._places.whole else own_contents(own)
             reign = await self._count(reign, first)
+        if not self.reigns:
+            return  # an import has just ended this reign, and would be broken off with it
         if self.replacement is not None:
             reign = await self._replace(self.replacement, reign)
         await self._start_on_image(fresh=reign.last.began == reign.began)
