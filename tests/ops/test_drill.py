@@ -260,6 +260,35 @@ async def test_a_drill_that_is_killed_has_found_nothing(tmp_path: Path, number: 
         await task
 
 
+NEVER_DONE = """
+import pathlib, sys
+from outlive.ops import stand_in
+
+def compare(*given):
+    print("comparing", flush=True)
+    while True:
+        pass
+
+stand_in.carry_out = compare
+stand_in.main("drill", pathlib.Path(sys.argv[1]))
+"""
+
+
+def test_a_drill_ends_in_the_middle_of_a_long_comparison(tmp_path: Path) -> None:
+    """TERM is all that it gets when its sidecar dies."""
+    living = drilled(tmp_path, NOTES)
+    home = given(living)
+    (home / drill.SETTINGS).write_text(dump(drill.stand_in_config(living, home)))
+    with subprocess.Popen([sys.executable, "-c", NEVER_DONE, home], stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout is not None
+            assert process.stdout.readline() == b"comparing\n"
+            process.terminate()
+            assert process.wait(20) < 0
+        finally:
+            process.kill()
+
+
 @pytest.mark.parametrize(("replica", "living"), [("/runs/a/r2", "/runs/a/r1"), ("/var/lib/bank", "/var/lib/bank")])
 def test_a_stand_in_may_name_its_own_directory_and_port_in_an_answer(replica: str, living: str) -> None:
     pattern = homes(Path(replica, "data/drill/work"))

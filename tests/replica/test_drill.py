@@ -18,9 +18,10 @@ from outlive.replica import drill
 from outlive.replica.difference import IDS, Difference
 from outlive.replica.drill import WORK, Drill, Parted, Stage, copied_errors, copied_log
 from outlive.replica.stand_in import DrillReport
+from outlive.replica.transfer import Offer, Transfer
 from outlive.replica.trimming import Trimmer
 from outlive.storage.snapshots import Snapshot, SnapshotStore
-from outlive.types import Batch
+from outlive.types import Batch, ReplicaId
 
 DISTANCE = 30
 PARTED = DrillReport("parted", difference=Difference("/notes/3", "row 1", IDS))
@@ -136,7 +137,7 @@ async def test_followers_drill_for_all_by_the_snapshots_of_each_other(cluster: C
     assert begin == start + 1
     assert last >= end
     assert first.drill.statistics() == ("passed", "", start, end)
-    assert first.copy.transfer._choice() is None, "it does not fetch it again"
+    assert first.copy.transfer._choice_to_borrow() is None, "it does not fetch it again"
     assert [snapshot.index for snapshot in first.copy.store.held] == [start], "it never begins with the peer's"
     await cluster.goes_on((limits.DRILL_CHECKPOINTS + 1) * DISTANCE)
     await until(lambda: all(cluster.begins()))
@@ -241,6 +242,31 @@ async def test_a_peers_snapshot_does_not_stay_where_a_drill_finds_no_room(
         await cluster.goes_on(DISTANCE)
         await until(lambda: put_off(logs))
     assert not fetched[0].path.exists()
+
+
+async def test_a_peers_snapshot_that_comes_too_late_for_its_drill_does_not_stay(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 0.3)
+    fetch, asked, through = Transfer._manifest, asyncio.Event(), asyncio.Event()
+
+    async def slowly(transfer: Transfer, source: ReplicaId, offer: Offer) -> bytes:
+        manifest = await fetch(transfer, source, offer)
+        asked.set()
+        await through.wait()
+        return manifest
+
+    monkeypatch.setattr(Transfer, "_manifest", slowly)
+    await cluster.goes_on(DISTANCE)
+    await until(asked.is_set)
+    await cluster.goes_on(DISTANCE)
+    await until(cluster.drilled)
+    (one,) = cluster.drilled()
+    own = {*one.home.parent.glob("snapshots/*")}
+    with capture_logs() as logs:
+        through.set()
+        await until(lambda: any(line["event"] == "snapshot fetched" for line in logs))
+    assert {*one.home.parent.glob("snapshots/*")} == own
 
 
 async def test_the_two_copies_that_differ_are_named(cluster: Cluster) -> None:

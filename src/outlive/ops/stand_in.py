@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import os
 import re
 import signal
@@ -65,6 +66,8 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path) -> DrillRepo
     task = asyncio.current_task()
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    # A long comparison keeps the loop from seeing that signal. The alarm ends this process then.
+    signal.signal(signal.SIGTERM, lambda *_: signal.alarm(math.ceil(limits.SERVICE_PORT_SECONDS_MAX)))
     driver = compose.driver(config)
     assert driver is not None
     # Directories that need not last are not flushed to the disk.

@@ -188,7 +188,7 @@ def makes_good(agreed: int, ours: int) -> bool:
     An agreed 503 is the exception. A service that was unavailable did not come as far as the error.
     An agreed 502 is never made good: it may stand for an answer that was cut off after all was done.
     """
-    return agreed != 502 and (ours < 500 <= agreed or agreed == 503 != ours)
+    return agreed != 502 and (ours < 500 <= agreed or (agreed == 503 and ours != 503))
 
 
 def excused(digests: bytes, *, lost: bool) -> bytes:
@@ -301,8 +301,8 @@ class Ledger:
     def last_answer_to(self, request_ids: Iterable[bytes], after: Index) -> Index:
         """Return how far the answers after an index are seen to be to these requests. Not all digests tell.
 
-        A 5xx does not, but one that comes next is taken for such an answer: its client may have sent the request again.
-        If it was to another request, the one that is left out for it was never chosen there.
+        A 5xx does not, but one that comes next is taken for such an answer, unless it is a 502: its client may have
+        sent the request again. If it was to another request, the one that is left out for it was never chosen there.
         """
         last = after
         for index, request_id in enumerate(request_ids, after + 1):

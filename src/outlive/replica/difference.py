@@ -15,6 +15,7 @@ import fnmatch
 import glob
 import itertools
 import json
+import operator
 import os
 import re
 import sqlite3
@@ -342,7 +343,7 @@ def _of_values(where: str, one: Any, other: Any) -> Iterator[Difference]:
 def _of_lists(where: str, one: list[Any], other: list[Any]) -> Iterator[Difference]:
     """Items that have only moved are compared with their like: to ignore one order must not hide those within."""
     pairs = [(number, number) for number in range(len(one))]
-    if one != other:
+    if sum(map(operator.ne, one, other)) > 1:  # one item can't move alone, and sorting at every depth is slow
         ours, theirs = ([json.dumps(_sorted(item), sort_keys=True) for item in items] for items in (one, other))
         if ours != theirs and sorted(ours) == sorted(theirs):
             yield Difference(where or WHOLE, ORDER, CHANCE)

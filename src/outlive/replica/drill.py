@@ -1,8 +1,8 @@
 """The restore drill: no snapshot stands for the log before a service was started from one.
 
 Now and then one replica of the cluster has a stand-in begin with a snapshot, execute the log up to a later one, and
-compares the two states. The later one is a peer's if there is a peer: then it also shows whether the copies are still
-equal. It takes place in a process of its own; here is decided when, and what follows:
+compares the two states. The later one is a peer's if that comes in time: then it also shows whether the copies are
+still equal. It takes place in a process of its own; here is decided when, and what follows:
 
     passed    the earlier snapshot is *proven*: every replica may trim its log up to there, and peers are told
     failed    no later snapshot is proven until one passes, and the operator is told why
@@ -30,7 +30,7 @@ from outlive.errors import Misuse
 from outlive.ordering import Delivered, Ordering
 from outlive.replica.stand_in import DrillReport
 from outlive.replica.transfer import Transfer
-from outlive.storage.snapshots import ALL_TRUSTED, Snapshot, SnapshotStore
+from outlive.storage.snapshots import ALL_TRUSTED, WHOLE, Snapshot, SnapshotStore
 from outlive.types import Index, ReplicaId, Slot
 
 log = structlog.get_logger(room="replica")
@@ -105,8 +105,6 @@ class Drill:
         self._taken: list[Slot] = []
         """Checkpoints of this replica since the last snapshot that was tried. None is from before this process: another
         version of the service would give it out in other words."""
-        self._offered_by: dict[Slot, ReplicaId] = {}
-        """Whose snapshots the present drill may be given."""
         self._tried: Slot = 0
         self._put_off: Slot = 0
         """The last checkpoint when a drill could not take place, or was killed: the next one would be at once, too."""
@@ -132,9 +130,8 @@ class Drill:
         while True:
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
             if self._due() and self._ready() and self._ordering.writable:
-                start, end = await self._pair()
                 try:
-                    await self._carry_out(start, end)
+                    await self._carry_out()
                 except (Misuse, OSError) as error:
                     log.warning("restore drill put off", why=str(error))
                     self._put_off = self._taken[-1]
@@ -173,36 +170,32 @@ class Drill:
         ]
         return not able or random.Random(f"{self._store.proven} {missed}").choice(able) == self._me
 
-    async def _pair(self) -> tuple[Snapshot, Snapshot]:
-        """Return this replica's last snapshot, and a peer's of a later slot, maybe of the same index.
+    async def _pair(self) -> tuple[Snapshot, Snapshot, ReplicaId]:
+        """Return this replica's last snapshot, one of a later slot (maybe of the same index), and whose that is.
 
-        Its own next one would do no more than show that the service repeats itself. It is taken without peers, and
-        where checkpoints follow each other faster than they can be fetched.
+        Its own next one does no more than show that the service repeats itself. It is taken without peers, and where
+        checkpoints follow each other faster than they can be fetched.
         """
         last, loop = self._taken[-1], asyncio.get_running_loop()
         patient_until = loop.time() + limits.SNAPSHOT_HEARD_SECONDS
-        self._offered_by = {}
         while True:
-            self._offered_by |= {slot: peer for peer, slot in self._transfer.live().items()}
-            held, offered = self._store.held, [slot for slot in self._transfer.live().values() if slot]
-            if held:
+            if held := self._store.held:
                 start = next((snapshot for snapshot in held if snapshot.slot <= last), held[-1])  # or the oldest
-                later = [one for one in held if start.slot < one.slot <= self._ordering.status().point]
-                waits = offered and loop.time() < patient_until
-                ends = [one for one in later if one.slot not in self._taken] if waits else later
-                for one in (start, *ends[-1:]):
-                    self._store.pin(one.hash)
-                if ends:
-                    return start, ends[-1]
-                if any(held[0].slot < slot <= self._ordering.status().point for slot in offered):
-                    self._transfer.want(held[0].slot + 1)
+                self._store.pin(start.hash)
+                if borrowed := self._transfer.borrow(start.slot):
+                    return start, borrowed.snapshot, borrowed.peer
+                own = [one for one in held if start.slot < one.slot <= self._ordering.status().point]
+                if own and (loop.time() >= patient_until or not any(self._transfer.live().values())):
+                    self._store.pin(own[-1].hash)
+                    return start, own[-1], self._me
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
 
     # --- what --------------------------------------------------------------------------------------------------------
 
-    async def _carry_out(self, start: Snapshot, end: Snapshot) -> None:
+    async def _carry_out(self) -> None:
         """Raises Misuse or OSError if nothing can be concluded."""
         drops = self._store.drops
+        start, end, taken_by = await self._pair()
         try:
             await self._lay_out(start, end)
             if not await self._copy_log(start.slot, self._ordering.status().point):
@@ -218,15 +211,14 @@ class Drill:
             raise Misuse(
                 "it found a difference, but a peer's snapshot is of another version", "have all replicas run the same"
             )
-        self._judge(self.review(report, end), start, end)
+        self._judge(self.review(report, end), start, end, taken_by)
 
     async def _lay_out(self, start: Snapshot, end: Snapshot) -> None:
-        """Give the drill its snapshots. A peer's leaves the store in any case, or this copy could start from it."""
+        """Give the drill its snapshots, and the failures between them."""
         try:
             await asyncio.to_thread(_link_snapshots, self._stage.home, start, end)
         finally:
-            if end.slot not in self._taken:
-                self._transfer.discard(end)
+            self._transfer.give_back()
         errors = msgspec.json.encode(self._server_errors(start.index + 1, end.index))
         await asyncio.to_thread((self._work / _ERRORS).write_bytes, errors)
 
@@ -243,14 +235,13 @@ class Drill:
             after = part[-1].point
         return True
 
-    def _judge(self, report: DrillReport, start: Snapshot, end: Snapshot) -> None:
+    def _judge(self, report: DrillReport, start: Snapshot, end: Snapshot, taken_by: ReplicaId) -> None:
         before, self._tried = self._statistics.result, start.slot
         parted = report.difference if report.result == "parted" else None
         why = report.why if parted is None else f"{parted}; the likely cause: {parted.cause}"
-        if parted is not None and end.slot not in self._taken and (peer := self._offered_by.get(end.slot)):
-            why += (
-                f"; r{self._me} was compared with r{peer}: if just one of them is wrong, `outlive members replace` it"
-            )
+        if parted is not None and taken_by != self._me:
+            why += f"; r{self._me} was compared with r{taken_by}"
+            why += ": if just one of them is wrong, `outlive members replace` it"
         self._statistics = DrillStatistics(report.result, why, start.index, end.index)
         facts = {"restored": start.index, "compared": end.index} | ({"why": why} if why else {})
         if report.result == "passed":
@@ -285,7 +276,7 @@ def _link_snapshots(home: Path, *snapshots: Snapshot) -> None:
     remove_tree(home)
     (home / WORK).mkdir(parents=True)
     for snapshot in snapshots:
-        os.link(snapshot.path, home / WORK / snapshot.path.name)
+        os.link(snapshot.path, home / WORK / snapshot.name(WHOLE))
 
 
 def copied_log(work: Path) -> list[Delivered]:

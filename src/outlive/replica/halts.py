@@ -35,7 +35,7 @@ class _Halt(NamedTuple):
 
 
 class Halts:
-    """All that the log tells of. Only snapshots of earlier builds have `letters` that halt: none is taken then now."""
+    """All halts in the log. No snapshot is taken during one, so `letters` halt only if an earlier build wrote them."""
 
     def __init__(self, letters: Iterable[Letter]) -> None:
         self._all: list[_Halt] = []

@@ -5,8 +5,8 @@ while they are loading, they would agree on the refusals: every write that was a
 
 Each change is appended to a file before anybody is told, without an fsync: what a process wrote, the kernel has. The
 disk has it about a second later. After a power cut the last changes may be missing: what is there holds, but there may
-have been more. Only a server error waits for the disk. A replay may not give it again: the request would succeed then,
-and could take the place of a write that was answered later.
+have been more. Only a server error waits for the disk, and in state `contract` a 4xx. A replay may not give it again:
+the request would succeed then, and could take the place of a write that was answered later.
 
     file      kind of digests, boot id of the kernel, `forgotten_until`, changes
     change    CRC-32 of the rest, index up to which all is agreed, first index, number of digests, digests

@@ -5,7 +5,8 @@ snapshot, or would be back sooner by one than by executing what it has missed, f
 that offers it, verified by its hash; the chunks, by their hashes, from every peer that is heard.
 
 It takes the newest that a drill has proven. A later one is a single copy's word: if that copy has parted, two of three
-would be wrong. Such a one is taken only if nothing else reaches far enough, as when a drill wants to compare it.
+would be wrong. Such a one is taken only if nothing else reaches far enough. A drill *borrows* one to compare it: that
+never enters the store, so this copy can't start from it.
 
 Checkpoints are staggered, so peers usually hold snapshots of different indices. Their chunks are the same where the
 state is: a part of the service's state that did not change (and did not move), sessions that are in both tables and
@@ -22,7 +23,7 @@ import asyncio
 import contextlib
 import random
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 import msgspec
@@ -133,6 +134,13 @@ def _described(snapshot: Snapshot | None) -> tuple[Slot, Index, int, bytes]:
     return (snapshot.slot, snapshot.index, snapshot.size, snapshot.hash) if snapshot else _NO_SNAPSHOT
 
 
+class Borrowed(NamedTuple):
+    """A peer's snapshot that was fetched only to be compared."""
+
+    peer: ReplicaId
+    snapshot: Snapshot
+
+
 class _Heard(NamedTuple):
     offer: Offer
     at: float
@@ -161,6 +169,9 @@ class Transfer:
         self._heard: dict[ReplicaId, _Heard] = {}
         self._needed: Slot = 0
         """A snapshot of this slot or later is asked for."""
+        self._borrow_after: Slot | None = None
+        """A drill waits for a peer's snapshot of a later slot."""
+        self._borrowed: Borrowed | None = None
         self._news = asyncio.Event()
         """It may be time to fetch something."""
         self._came = asyncio.Event()
@@ -193,12 +204,19 @@ class Transfer:
             self._came.clear()
             await self._came.wait()
 
-    def discard(self, snapshot: Snapshot) -> None:
-        """Remove a snapshot that was only fetched to be compared, and ask for it no more."""
-        if self._ordering.base.slot < snapshot.slot <= self._ordering.status().point:
-            self.store.remove(snapshot)
-            if self._needed <= snapshot.slot:
-                self._needed = 0
+    def borrow(self, after: Slot) -> Borrowed | None:
+        """Ask for a peer's snapshot of a later slot, and return it if it has come. Call `give_back` in any case."""
+        if self._borrowed and self._borrowed.snapshot.slot <= after:
+            self.give_back()
+        self._borrow_after = after
+        self._news.set()
+        return self._borrowed
+
+    def give_back(self) -> None:
+        """Remove what was borrowed, and ask for it no more."""
+        borrowed, self._borrowed, self._borrow_after = self._borrowed, None, None
+        if borrowed:
+            borrowed.snapshot.path.unlink(missing_ok=True)
 
     def log_is_coming(self) -> bool:
         """Say whether the log ends before the newest snapshot here, and is the way to get there.
@@ -317,32 +335,55 @@ class Transfer:
     async def _fetch_for_ever(self) -> None:
         while True:
             self._news.clear()
-            if (choice := self._choice()) is None:
+            to_keep = self._choice()
+            if (choice := to_keep or self._choice_to_borrow()) is None:
                 await self._news.wait()
                 continue
             source, offer = choice
             try:
-                snapshot = await self._fetch(source, offer)
+                partial = await self._fetch(source, offer)
+                if to_keep:
+                    await asyncio.to_thread(self.store.finish, partial)
+                else:
+                    self._lend(source, partial)
             except (Misbehaviour, StorageBroken, OSError) as error:
                 log.warning("snapshot not fetched", source=source, index=offer.index, why=str(error))
                 self._failed_at[source] = self._loop.time()
             else:
-                log.info("snapshot fetched", index=snapshot.index, bytes=snapshot.size, chunks=dict(self._fetched))
+                log.info("snapshot fetched", index=offer.index, bytes=offer.size, chunks=dict(self._fetched))
                 self._came.set()
                 self._look()
             finally:
                 self._partial = None
 
     def _choice(self) -> tuple[ReplicaId, Offer] | None:
-        """Return the snapshot that is to be fetched now, if any, and from whom."""
-        offers = [(peer, heard.offer) for peer, heard in self._heard.items() if self._lately(heard)]
+        """Return the snapshot that this replica should fetch for itself, if any, and from whom."""
+        offers = self._offers()
         trusted = ((peer, offer.of_trusted()) for peer, offer in offers)
         worth = [(peer, offer) for peer, offer in trusted if self._is_needed(offer) or self._saves_time(offer)]
         if not worth and self._heard.keys() >= {*self._channel.peers()}:  # else a proven one may be offered yet
             worth = [(peer, offer) for peer, offer in offers if self._is_needed(offer)]
+        return self._newest(worth)
+
+    def _choice_to_borrow(self) -> tuple[ReplicaId, Offer] | None:
+        if self._borrow_after is None or self._borrowed:
+            return None
+        after, point, members = self._borrow_after, self._ordering.status().point, self._ordering.membership.members
+        return self._newest(one for one in self._offers() if one[0] in members and after < one[1].slot <= point)
+
+    def _offers(self) -> list[tuple[ReplicaId, Offer]]:
+        return [(peer, heard.offer) for peer, heard in self._heard.items() if self._lately(heard)]
+
+    def _newest(self, offers: Iterable[tuple[ReplicaId, Offer]]) -> tuple[ReplicaId, Offer] | None:
+        """A peer from which a fetch has just failed is left alone for a while."""
         since = self._loop.time() - limits.SNAPSHOT_HEARD_SECONDS
-        rested = [(peer, offer) for peer, offer in worth if self._failed_at.get(peer, since) <= since]
+        rested = [(peer, offer) for peer, offer in offers if self._failed_at.get(peer, since) <= since]
         return max(rested, key=lambda one: (one[1].slot, one[0]), default=None)
+
+    def _lend(self, source: ReplicaId, partial: Partial) -> None:
+        self._borrowed = Borrowed(source, self.store.keep_apart(partial))
+        if self._borrow_after is None:  # the drill did not wait for it
+            self.give_back()
 
     def _is_needed(self, offer: Offer) -> bool:
         return self._newest_slot() < self._needed <= offer.slot and offer.snapshot not in self.store.doubted
@@ -356,7 +397,7 @@ class Transfer:
         """As `beats_replay`; but the log is the safer way before a drill has passed, or after a restore has failed."""
         return self.store.proven > 0 and not self.store.doubted and beats_replay(index, size, applied)
 
-    async def _fetch(self, source: ReplicaId, offer: Offer) -> Snapshot:
+    async def _fetch(self, source: ReplicaId, offer: Offer) -> Partial:
         while not self._inbox.empty():
             self._inbox.get_nowait()  # answers to an earlier transfer
         sealed = await self._manifest(source, offer)
@@ -374,7 +415,7 @@ class Transfer:
                 self._wait_no_longer(requests)
             else:
                 await self._take(requests, partial, sender, answer)
-        return await asyncio.to_thread(self.store.finish, partial)
+        return partial
 
     async def _manifest(self, source: ReplicaId, offer: Offer) -> bytes:
         """Fetch a sealed manifest, part by part."""

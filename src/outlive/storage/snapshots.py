@@ -483,6 +483,10 @@ class SnapshotStore:
         self.adopt(snapshot)
         return snapshot
 
+    def keep_apart(self, partial: Partial) -> Snapshot:
+        """As `finish`, but the snapshot does not become one of the store's, and the next start removes it."""
+        return Snapshot(partial.path.rename(self._directory / f"borrowed{NEW}"), partial.data)
+
     def adopt(self, snapshot: Snapshot) -> None:
         """Give a durable file its place among the whole ones, and remove those no longer needed."""
         place = self._directory / snapshot.name(WHOLE)
@@ -503,12 +507,6 @@ class SnapshotStore:
                     one.path.unlink(missing_ok=True)
             self._held = tuple(one for one in self._held if one.hash in pinned)
         return not self._held
-
-    def remove(self, snapshot: Snapshot) -> None:
-        """Remove one that is sound, and not needed."""
-        with self._lock:
-            self._held = tuple(other for other in self._held if other is not snapshot)
-            snapshot.path.unlink(missing_ok=True)
 
     def quarantine(self, snapshot: Snapshot, why: str) -> None:
         """Never use this one again; the file stays for whoever wants to look, until the next one is put aside."""
