@@ -121,6 +121,7 @@ def test_a_service_that_does_not_come_up_is_told_of_with_its_last_words() -> Non
         "service does not come up: it ended - look",
         *(f"  line {number}" for number in range(3, 8)),
     ]
+    assert words.take(b'{"event": "service does not come up", "room": "a line of the service"}') == []
     told = []
     for attempt in range(2, 20):
         words.take(b"again")

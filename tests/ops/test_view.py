@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import time
 
 import pytest
 from rich.console import Console
@@ -141,6 +142,14 @@ def test_a_line_keeps_its_colours_and_loses_other_control_codes() -> None:
     assert shown(view.labelled("r2", line)) == "r2 | red [bold]not markup[/]\n"
     assert shown(view.labelled("r2", b"\x1b[%bmplain" % (b"9" * 5000))) == "r2 | plain\n"
     assert "\x1b[31mred" in shown(view.labelled("r2", line), color=True)
+
+
+@pytest.mark.parametrize("code", [b"\x1b]", b"\x1b[", b"\x1b[1;", b"\x1b]8;;", b"\x1b\x1b[2J]"])
+def test_no_line_takes_long_to_show(code: bytes) -> None:
+    """A service prints what its clients send, and the replicas wait while their output is not read."""
+    began = time.process_time()
+    view.labelled("r1", code * 10_000)
+    assert time.process_time() - began < 0.5
 
 
 @pytest.mark.parametrize(("color", "coloured"), [("always", True), ("never", False), ("auto", False)])

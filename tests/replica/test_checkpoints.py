@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from tests.replica.copies import Copy, Mesh, bodies
-from tests.replica.parts import batch_of, call, command, no_room, until
+from tests.replica.parts import Request, batch_of, call, command, no_room, until
 
 from outlive import limits
 from outlive.errors import Misbehaviour
@@ -230,6 +230,29 @@ async def test_a_checkpoint_that_fails_holds_nobody_up(gated: Copy, gate: Gate, 
     await gated.has_snapshot(20)
     assert gated.checkpoints.statistics().taken >= 1
     assert not gated.checkpoints.statistics().why_failed
+
+
+async def test_an_export_that_ends_the_service_is_asked_for_ever_less_and_in_no_replay(copy: Copy) -> None:
+    asked_at: list[int] = []
+    kills: list[asyncio.Task[None]] = []
+
+    async def serve(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("GET /snapshot"):
+            asked_at.append(len(copy.keeper.kept))
+            kills.append(asyncio.create_task(copy.process.kill()))  # which waits for this handler
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer = serve
+    copy.deliver(*range(1, 36))
+    copy.run()
+    await copy.ready(35)
+    assert asked_at == [10]
+    for last in range(45, 126, 10):
+        copy.deliver(*range(last - 9, last + 1))
+        await copy.ready(last)
+    assert asked_at == [10, 40, 60, 100]
+    assert copy.keeper.kept == bodies(1, 125)
 
 
 async def test_none_is_kept_whose_answers_are_not_on_disk(

@@ -124,14 +124,18 @@ class LastWords:
         Of many attempts in a row, ever fewer are told of.
         """
         fields = _fields(line)
+        match fields:
+            case {"event": event, "attempt": int(attempt), "why": why, "hint": hint} if event == NOT_UP:
+                return [f"{NOT_UP}: {why} - {hint}", *self._last()] if attempt.bit_count() == 1 else []
         if not fields:
             self._lines.append(line)
-        elif fields["event"] == NOT_UP and fields["attempt"].bit_count() == 1:
-            lines = [*self._lines]
-            self._lines.clear()
-            last = [*filter(_ERROR.match, lines[:-LAST_WORDS])][-1:] + lines[-LAST_WORDS:]
-            return [f"{NOT_UP}: {fields['why']} - {fields['hint']}", *(f"  {readable(one)}" for one in last)]
         return []
+
+    def _last(self) -> list[str]:
+        lines = [*self._lines]
+        self._lines.clear()
+        last = [*filter(_ERROR.match, lines[:-LAST_WORDS])][-1:] + lines[-LAST_WORDS:]
+        return [f"  {readable(one)}" for one in last]
 
 
 def readable(line: bytes) -> str:

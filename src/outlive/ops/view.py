@@ -76,8 +76,8 @@ PARTED_HINT = (
 NO_MAJORITY = "too many replicas have stopped: `outlive logs` says why; if their data is lost, `outlive members rescue`"
 _PLAIN_WIDTH = 10_000
 """Where no terminal is, a row is one line: scripts cut it up."""
-_ENDLESS_CODE = re.compile(r"\x1b\[[\d;]{100,}m")
-"""Rich raises at a colour of thousands of digits."""
+_NO_COLOUR = re.compile(r"\x1b(?!\[[0-9;]{0,99}m)(?:\[[0-?]*+[ -/]*+[@-~]?|\][^\x07\x1b]*+|\\|\(.)?")
+"""Any other escape code. Rich takes seconds for many that don't end, and raises at a colour of thousands of digits."""
 _WAITING_MAX = 1000
 _LAST_SECONDS_MAX = 5.0
 
@@ -208,7 +208,7 @@ def labelled(name: str, line: bytes) -> Text:
     """One line of a replica behind its prefix; the service's own colours are kept, other control codes are not."""
     number = int(name[1:]) if name[1:].isdecimal() else 0
     style = _PREFIX_STYLES[(number - 1) % len(_PREFIX_STYLES)]
-    return Text.assemble((f"{name} | ", style), Text.from_ansi(_ENDLESS_CODE.sub("", readable(line))))
+    return Text.assemble((f"{name} | ", style), Text.from_ansi(_NO_COLOUR.sub("", readable(line))))
 
 
 class Display:
@@ -253,7 +253,7 @@ class Display:
 
     def line(self, name: str, line: bytes) -> None:
         """A line that a replica printed."""
-        self._print(labelled(name, line))
+        self._show(lambda: self._console.print(labelled(name, line), soft_wrap=True))
 
     def note(self, text: str) -> None:
         """A line of the supervisor's own."""

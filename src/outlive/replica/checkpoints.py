@@ -7,7 +7,7 @@ of two. Only speed depends on that. One more is taken by a replica that is told 
 Deliveries to this copy stand still while its service hands over its state and the session table is copied. Writing the
 table and bringing all to the disk happens afterwards. The snapshot counts only once a majority of the copies has given
 the same answers up to there. Reads go on throughout. A checkpoint that fails is told of and counted, and the next one
-comes in its turn: the log is still there.
+comes in its turn: the log is still there. Only if it may have ended the service does the next come later: `Respite`.
 """
 
 from __future__ import annotations
@@ -29,6 +29,9 @@ from outlive.storage.snapshots import Chunk, Facts, Manifest, Snapshot, Snapshot
 from outlive.types import Index, Membership, ReplicaId
 
 log = structlog.get_logger(room="replica")
+
+LEFT_OUT_MAX = 32
+PUT_OFF = "the service keeps being rebuilt after failed checkpoints, so the next ones are left out"
 
 
 class Schedule(NamedTuple):
@@ -54,13 +57,47 @@ def _passed(before: int, after: int, distance: int, place: int, places: int) -> 
     return (before - shift) // distance != (after - shift) // distance
 
 
+class Respite:
+    """Leaves out checkpoints after one that came to nothing and was followed by a rebuild.
+
+    An export may end the service, by what one client has stored. A replay that asked for it again would never get to
+    the end of the log. So none is taken until the copy is ready, and then ever more are left out: each costs a replay.
+    """
+
+    def __init__(self) -> None:
+        self._begun_in: int | None = None
+        """The applier's `stretch` at the last checkpoint, until that has succeeded or is counted."""
+        self._rebuilds = 0
+        self._to_leave_out = 0
+
+    def begin(self, stretch: int) -> None:
+        """Learn that a checkpoint begins."""
+        self._begun_in = stretch
+
+    def reset(self) -> None:
+        """Learn that it has succeeded."""
+        self._begun_in, self._rebuilds, self._to_leave_out = None, 0, 0
+
+    def leaves_out(self, stretch: int, *, ready: bool) -> bool:
+        """Count a checkpoint that is due, and say whether it is left out."""
+        if self._begun_in not in (None, stretch):
+            self._to_leave_out = min(2**self._rebuilds - 1, LEFT_OUT_MAX)
+            self._begun_in, self._rebuilds = None, self._rebuilds + 1
+            if self._to_leave_out:
+                log.warning(PUT_OFF, left_out=self._to_leave_out, hint="see whether its export ends or hangs it")
+        if not ready:
+            return self._rebuilds > 0
+        left, self._to_leave_out = self._to_leave_out, max(0, self._to_leave_out - 1)
+        return left > 0
+
+
 class CheckpointStatistics(NamedTuple):
     """Counts since this process began, and what the last one cost."""
 
     taken: int
     failed: int
     skipped: int
-    """Due while the one before was not finished."""
+    """Due while the one before was not finished, or left out by `Respite`."""
     held_seconds: float
     """How long deliveries stood still for the last one."""
     why_failed: str
@@ -81,6 +118,7 @@ class Checkpoints:
         self.on_taken: Callable[[Snapshot], None] = lambda snapshot: None
         self.is_dying: Callable[[], bool] = lambda: False
         """Whether the service has ended, or has replaced itself: then the state that it gave may be empty."""
+        self.is_ready: Callable[[], bool] = lambda: True
         self.has_new_worker: Callable[[], bool] | None = None
         """Asked where the state is in memory, of which such a worker has none. Blocks."""
         self.samples: Samples | None = None
@@ -92,11 +130,12 @@ class Checkpoints:
         self._driver = driver
         self._cluster = cluster
         self._task: asyncio.Task[None] | None = None
+        self._respite = Respite()
         self._taken = self._failed = self._skipped = 0
         self._held_seconds = 0.0
         self._why_failed = ""
         applier.due = lambda before, after: schedule.due(before, after, applier.membership)
-        applier.on_quiet = self._begin
+        applier.on_quiet = self._on_due
 
     def statistics(self) -> CheckpointStatistics:
         """Return counts for operators."""
@@ -137,6 +176,12 @@ class Checkpoints:
         """Whether writes are refused because copies differ, if only further on: each would keep a state of its own."""
         return self._applier.sessions.halt is not None or self._applier.majority.rulings.halting is not None
 
+    def _on_due(self, stretch: int) -> None:
+        if self._respite.leaves_out(stretch, ready=self.is_ready()):
+            self._skip(stretch)
+        else:
+            self._begin(stretch)
+
     def _begin(self, stretch: int) -> None:
         in_inquest = self._applier.until != FOR_EVER
         # A copy that started from the middle of a retrial would be held to none of its answers.
@@ -144,10 +189,14 @@ class Checkpoints:
         if self._halted or in_inquest or in_retrial:
             self._applier.resume(stretch)
         elif not self.under_way:
+            self._respite.begin(stretch)
             self._task = asyncio.create_task(self._take(self._applier.facts(), stretch))
         else:
-            self._skipped += 1
-            self._applier.resume(stretch)
+            self._skip(stretch)
+
+    def _skip(self, stretch: int) -> None:
+        self._skipped += 1
+        self._applier.resume(stretch)
 
     async def _take(self, facts: Facts, stretch: int) -> None:
         try:
@@ -162,6 +211,7 @@ class Checkpoints:
             return
         if snapshot is not None:
             self._taken += 1
+            self._respite.reset()
             self._why_failed = ""
             log.info("checkpoint", index=snapshot.index, bytes=snapshot.size, held_seconds=round(self._held_seconds, 4))
             self.on_taken(snapshot)

@@ -55,6 +55,7 @@ from outlive.wire import decode_batch
 ALONE = ReplicaId(0)
 INCOMPLETE = f"{MISSING_STATE}, a read that changes state, or copies that had parted before"
 REPLAYS_MAX = 8 + ONE_BY_ONE_MAX
+MEND = "mend the export or the restore; only if that place holds no state"
 NO_END = f"a second copy of the service fails other requests in each of {REPLAYS_MAX} replays"
 RESTARTED = "the living copy was restarted meanwhile, and has forgotten which requests failed"
 INDEX_NOT_STORED = "the last command did not store its index, and a read may have raised the living copy's index"
@@ -479,4 +480,4 @@ def not_taken_back(lost: Difference, snapshot: str = "a snapshot", *, more: int 
     flag = f"--snapshot-ignore {shlex.quote(lost.pattern)}"
     what = {"one": f"loses {lost.where}", "other": f"adds {lost.where}"}.get(lost.only_in, f"changes {lost}")
     what += f", and at least {more} more" if more else ""
-    return DrillReport("failed", f"a start from {snapshot} {what} (if that means nothing, add {flag})", lost)
+    return DrillReport("failed", f"a start from {snapshot} {what} ({MEND}, add {flag})", lost)

@@ -154,6 +154,7 @@ class Copy:
         mesh.subscribe(Channel.STATE, transfer.on_message)
         self.checkpoints = Checkpoints(applier, store, driver, options.cluster, schedule)
         self.checkpoints.is_dying = self.service.is_dying
+        self.checkpoints.is_ready = lambda: self.recovery.ready
         self.checkpoints.version = version
         check = read_back.check if read_back else None
         self._restorer = Restorer(store, driver, ordering, transfer.obtain, check)
