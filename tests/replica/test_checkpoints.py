@@ -292,6 +292,7 @@ async def test_a_rebuild_meanwhile_is_no_failure_of_the_checkpoint(gated: Copy, 
     gate.open.set()
     await until(lambda: not gated.checkpoints.under_way)
     assert not gated.checkpoints.statistics().failed
+    assert not gated.checkpoints._respite.leaves_out(gated.applier.stretch + 1, ready=False)
 
 
 async def test_one_that_comes_due_before_the_last_is_finished_is_left_out(
@@ -389,6 +390,17 @@ async def test_one_that_is_committed_while_others_are_dropped_goes_too(
     await copy.ready(15)
     await until(lambda: not copy.checkpoints.under_way)
     assert not copy.store.held
+
+
+async def test_one_that_is_taken_while_others_are_dropped_goes_too(gated: Copy, gate: Gate) -> None:
+    """It holds a command that an operator has undone, and the rebuild for that may not have begun yet."""
+    gated.run()
+    gated.deliver(*range(1, 11))
+    await until(gate.entered.is_set)
+    gated.store.drop(7, 19)
+    gate.open.set()
+    await until(lambda: not gated.checkpoints.under_way)
+    assert not gated.store.held
 
 
 async def test_a_draft_that_is_just_being_opened_at_the_end_is_removed(

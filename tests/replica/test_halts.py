@@ -15,8 +15,8 @@ def test_what_follows_is_refused_until_an_operator_has_writes_go_on() -> None:
     assert (halts.next(1), halts.next(7)) == (5, 7)
     assert halts.end(9, 5) == 0, "nobody had executed it"
     assert (halts.of(8), halts.of(9), halts.next(9)) == (Ruling(5, "differs", "body"), None, FOR_EVER)
-    assert halts.cover(8, 5)
-    assert not halts.cover(9, 5)
+    assert halts.is_in_force_after(8, 5)
+    assert not halts.is_in_force_after(9, 5)
 
 
 def test_copies_begin_before_all_that_differed() -> None:
@@ -37,3 +37,11 @@ def test_writes_are_refused_again_because_of_the_same_command() -> None:
     halts.end(20, 4)
     assert halts.reinstate(20) == halts.in_force == halts.of(20) == Ruling(4, "differs", "body", 4)
     assert not halts.is_over(4)
+
+
+def test_a_halt_that_ends_at_once_refuses_nothing() -> None:
+    halts = Halts(())
+    halts.begin(21, Ruling(7, "differs"))
+    halts.end(21, 7)
+    assert (halts.of(21), halts.next(8)) == (None, FOR_EVER)
+    assert [at for at in range(18, 24) if halts.is_in_force_after(at, 7)] == [20]

@@ -129,6 +129,18 @@ async def test_a_snapshot_that_no_drill_has_compared_is_not_taken_where_one_has(
     assert late.keeper.kept == bodies(1, 60)
 
 
+async def test_a_peer_without_drills_proves_no_snapshot(cluster: Cluster) -> None:
+    await cluster.trimmed(1, 2)
+    store = cluster.up[1].store
+    store.proven = store.held[1].slot
+    late = behind(cluster, 3)
+    late.store.proven = 0
+    late.run_transfer()
+    await until(lambda: len(late.transfer.live()) == 2)
+    await late.transfer.obtain(store.proven)
+    assert late.store.held[0].slot == store.proven
+
+
 async def test_a_snapshot_that_is_not_proven_is_taken_if_no_other_reaches_far_enough(cluster: Cluster) -> None:
     await cluster.trimmed(1)
     store = cluster.up[1].store

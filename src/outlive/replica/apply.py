@@ -244,7 +244,7 @@ class Applier:
                 return
             turn = self._todo[0]
             if turn.index > min(self.majority.ahead.known, self.until):
-                return  # a later note may set it aside
+                return  # the notes in the log are not read that far, or an inquest has it rest
             verdict = self._judge(turn)
             if self.holds or (self._sent and not self._may_follow(turn, verdict)):
                 return

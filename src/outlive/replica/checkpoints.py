@@ -74,6 +74,10 @@ class Respite:
         """Learn that a checkpoint begins."""
         self._begun_in = stretch
 
+    def excuse(self) -> None:
+        """Learn that it was given up for a rebuild which has another cause."""
+        self._begun_in = None
+
     def reset(self) -> None:
         """Learn that it has succeeded."""
         self._begun_in, self._rebuilds, self._to_leave_out = None, 0, 0
@@ -203,6 +207,7 @@ class Checkpoints:
             snapshot = await self._written(facts, stretch)
         except (OutliveError, OSError) as error:
             if self._agreement.differs:  # we end the service ourselves then, so this is not held against it
+                self._respite.excuse()
                 log.info("checkpoint given up for a rebuild", index=facts.base.index, why=str(error))
                 return
             self._failed += 1
@@ -219,7 +224,7 @@ class Checkpoints:
     async def _written(self, facts: Facts, stretch: int) -> Snapshot | None:
         """Return a new snapshot; None if the service may have been another one by the time its state was read."""
         loop = asyncio.get_running_loop()
-        since = loop.time()
+        since, drops = loop.time(), self._store.drops
         writer: SnapshotWriter | None = None
         try:
             try:
@@ -237,13 +242,14 @@ class Checkpoints:
             await asyncio.sleep(limits.CHECKPOINT_SETTLE_SECONDS)
             while stretch == self._applier.stretch and self._agreement.confirmed < facts.base.index:
                 await asyncio.sleep(limits.SWEEP_SECONDS)  # what the majority may undo is never restored
+            if self._agreement.differs:
+                raise Misbehaviour("the copy differs from the majority")
             if stretch != self._applier.stretch or self._halted or self.is_dying():
                 await asyncio.to_thread(writer.abandon)
                 return None
             if not self._agreement.secure():  # a start from this snapshot would drop them
                 raise StorageBroken("the answers up to there can't be written to the disk")
             manifest = Manifest(self._cluster, self._driver.name, facts, service, chunks, self.version, samples)
-            drops = self._store.drops
             snapshot = await asyncio.to_thread(writer.commit, manifest)
             if self._halted or drops != self._store.drops:  # those that were there have been dropped already
                 self._store.drop(snapshot.index, snapshot.index)

@@ -60,13 +60,14 @@ class Halts:
         """Return because of what the command at `index` is refused, None if it is not."""
         return next((halt.ruling for halt in self._all if halt.first <= index <= halt.last), None)
 
-    def cover(self, index: Index, blamed: Index) -> bool:
-        """Say whether the command at `index` is refused because copies differ after the one at `blamed`."""
-        return any(halt.ruling.blamed == blamed and halt.first <= index <= halt.last for halt in self._all)
+    def is_in_force_after(self, at: Index, blamed: Index) -> bool:
+        """Say whether writes were refused because of the command at `blamed`, once the log was read up to `at`."""
+        return any(halt.ruling.blamed == blamed and halt.first - 1 <= at <= halt.last for halt in self._all)
 
     def next(self, first: Index) -> Index:
         """Return the first command from `first` on that is refused; FOR_EVER if none is."""
-        return min((max(first, halt.first) for halt in self._all if halt.last >= first), default=FOR_EVER)
+        starts = ((max(first, halt.first), halt.last) for halt in self._all)
+        return min((start for start, last in starts if start <= last), default=FOR_EVER)
 
     def begin(self, first: Index, ruling: Ruling) -> None:
         """Refuse everything from `first` on, unless that is so already because of the same command."""

@@ -178,7 +178,7 @@ class Rulings:
                 sessions.undone.pop(note.replica, None)
 
     def _letter_of(self, at: Index, note: Unrepeatable, time_ms: int) -> Letter:
-        if self.halts.cover(at + 1, note.index):
+        if self.halts.is_in_force_after(at, note.index):
             return Letter(note.index, "differs", note.differing, time_ms, b"", note.request, note.body, note.since)
         return Letter(note.index, "alone", f"r{note.replica}: {note.differing}", time_ms, b"", note.request, note.body)
 
@@ -203,7 +203,7 @@ class Rulings:
 
     def is_operator_set_aside(self, at: Index) -> bool:
         """Say whether the note at index `at` is one by which an operator sets a command aside."""
-        return at in self.retrials and self.halts.ended_by(at) is None
+        return at in self._set_aside_notes
 
     def never_answers(self, replica: ReplicaId, index: Index) -> bool:
         """Say whether a replica has reported that it never answered a command, and won't."""
@@ -332,6 +332,8 @@ class Rulings:
         self._reports: dict[Index, dict[ReplicaId, Report]] = {}
         self._single: dict[Index, Ruling] = {}
         self.halts = Halts(self._before.letters.values())
+        self._set_aside_notes: set[Index] = set()
+        """Of the notes in `retrials`, those that set a command aside. The others end a halt."""
         self.retrials: dict[Index, Retrial] = {}
         """By the index of the note that had writes go on, or that set a command aside."""
         self._dealt_with = {*self._before.dealt_with}
@@ -352,6 +354,7 @@ class Rulings:
         elif isinstance(note, SetAside):
             if note.has_retrial:  # also if it is repeated: a copy that starts from a snapshot can't tell the first
                 self.retrials[at] = Retrial(note.index, at, self._agreement.executed)
+                self._set_aside_notes.add(at)
             self._set_aside_by_operator(at, note.index)
         elif isinstance(note, Unrepeatable):
             self._on_unrepeatable(at, note)
@@ -427,18 +430,22 @@ class Rulings:
         if not electorates or self.of(index) is not None or any(_may_be_answered(one, reports) for one in electorates):
             return
         self._agreement.refuse_if_answered(index)
-        # An operator's note is answered too, by its retrial. If `index` is one, the copies have differed in that.
-        if self.is_operator_set_aside(index):
-            self._set_aside(Ruling(index, "differs", IN_A_REPLAY, self.retrials[index].first))
-        elif index in self.retrials:
-            ruling = self.halts.reinstate(index)
-            self._dealt_with.discard(ruling.blamed)
-            log.error("copies still differ", index=ruling.blamed, differing=ruling.differing)
-            self.on_ruled(index)
+        if index in self.retrials:
+            self._fail_retrial(index)
         elif len({report.answer for report in reports if report.answer}) > 1:
             self._set_aside(Ruling(index, "differs", _differing(reports)))
         else:
             self._set_aside(Ruling(index, next(report.cause for report in reports if not report.answer)))
+
+    def _fail_retrial(self, at: Index) -> None:
+        """Refuse writes, since copies differ in their answer to an operator's note: all that they answered anew."""
+        if self.is_operator_set_aside(at):
+            self._set_aside(Ruling(at, "differs", IN_A_REPLAY, self.retrials[at].first))
+        else:
+            ruling = self.halts.reinstate(at)
+            self._dealt_with.discard(ruling.blamed)
+            log.error("copies still differ", index=ruling.blamed, differing=ruling.differing)
+            self.on_ruled(at)
 
     def _set_aside(self, ruling: Ruling) -> None:
         if ruling.cause == "differs":

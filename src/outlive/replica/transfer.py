@@ -36,7 +36,7 @@ from outlive.replica.chunk_requests import ChunkRequests
 from outlive.replica.misread import KeptMisread, Misread
 from outlive.replica.peers import PeerChannel
 from outlive.replica.samples import Samples
-from outlive.storage.snapshots import Manifest, Partial, Snapshot, SnapshotStore, chunk_hash, unseal
+from outlive.storage.snapshots import ALL_TRUSTED, Manifest, Partial, Snapshot, SnapshotStore, chunk_hash, unseal
 from outlive.types import Index, ReplicaId, Slot
 from outlive.wire import MessageCodec
 
@@ -359,7 +359,9 @@ class Transfer:
     def _choice(self) -> tuple[ReplicaId, Offer] | None:
         """Return the snapshot that this replica should fetch for itself, if any, and from whom."""
         offers = self._offers()
-        trusted = ((peer, offer.of_trusted()) for peer, offer in offers)
+        # A peer without drills trusts all its snapshots. That counts only where there are none here either.
+        drilled = [one for one in offers if one[1].proven != ALL_TRUSTED or self.store.proven == ALL_TRUSTED]
+        trusted = ((peer, offer.of_trusted()) for peer, offer in drilled)
         worth = [(peer, offer) for peer, offer in trusted if self._is_needed(offer) or self._saves_time(offer)]
         if not worth and self._heard.keys() >= {*self._channel.peers()}:  # else a proven one may be offered yet
             worth = [(peer, offer) for peer, offer in offers if self._is_needed(offer)]
