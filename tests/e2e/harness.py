@@ -27,6 +27,7 @@ import msgspec
 import psutil
 from tests.apps.service import COMMANDS
 
+from outlive.ops import cross_check
 from outlive.ops.procs import die_with_parent
 
 COUNTERS = ("counter-python", "counter-node")
@@ -331,7 +332,7 @@ class Clusters:
         command = COMMANDS[command] if isinstance(command, str) else command
         cluster = Cluster(command, self.directory / directory, *options, project=project)
         self.started.append(cluster)
-        cluster.wait_ready()
+        cluster.wait_ready(READY_SECONDS_MAX + cross_check.SECONDS_MAX)  # a restart checks its snapshot first
         return cluster
 
     def stop(self) -> None:

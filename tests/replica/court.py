@@ -21,7 +21,7 @@ from outlive.replica.majority import Majority, MajorityOptions
 from outlive.replica.notes import Cause
 from outlive.replica.sessions import SessionTable
 from outlive.replica.upstream import Answer, CallFailed, Fate, Upstream
-from outlive.storage.snapshots import Facts
+from outlive.storage.manifest import Facts
 from outlive.types import Batch, Index, Outcome, ReplicaId, Slot
 
 FATES: dict[Cause, Fate] = {"ended": Fate.LOST, "silent": Fate.SILENT}

@@ -30,7 +30,7 @@ from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import ORIGIN, OUTCOME_FORGOTTEN, Applied, Applier, extend_digest
 from outlive.replica.sessions import KEY_REUSED, OUTCOME_OVERHEAD_BYTES, SessionTable
 from outlive.replica.upstream import CallFailed, Fate, Upstream
-from outlive.storage.snapshots import Facts
+from outlive.storage.manifest import Facts
 from outlive.types import NOOP, Membership, Outcome, ReplicaId
 
 

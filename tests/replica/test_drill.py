@@ -145,6 +145,16 @@ async def test_followers_drill_for_all_by_the_snapshots_of_each_other(cluster: C
     assert max(cluster.begins()) <= max(start for member in cluster.members for (_, start), *_ in member.seen)
 
 
+async def test_every_log_is_cut_at_the_very_snapshot_that_was_tried(cluster: Cluster) -> None:
+    """The others may be above the service's limit for a body. With one lost disk nothing could be restored then."""
+    while not all(cluster.begins()) and len(cluster.log) < 4 * limits.DRILL_CHECKPOINTS * DISTANCE:
+        await cluster.goes_on(DISTANCE)
+    tried = {start for member in cluster.members for (_, start), *_ in member.seen}
+    for member, begin in zip(cluster.members, cluster.begins(), strict=True):
+        assert begin in tried
+        assert begin in [snapshot.index for snapshot in member.copy.store.held]
+
+
 @pytest.mark.parametrize("unable", [2, 3])
 async def test_one_that_can_hold_no_drill_keeps_nobodys_log_for_ever(cluster: Cluster, unable: int) -> None:
     cluster.members[unable - 1].drill._ready = lambda: False  # its service does not come up, or its disk is full

@@ -322,6 +322,20 @@ def test_a_link_out_of_the_directory_is_no_state(place: Path) -> None:
         captured(DirectoryDriver(place))
 
 
+def test_no_snapshot_is_taken_with_a_link_that_leaves_and_comes_back(place: Path) -> None:
+    (place / "link").symlink_to(f"../{place.name}/file")
+    with pytest.raises(Misbehaviour, match="a link out of its directory"):
+        captured(DirectoryDriver(place))
+
+
+def test_no_snapshot_is_taken_with_a_path_that_is_too_long_to_be_put_back(place: Path) -> None:
+    deep = place.joinpath(*["d" * 200] * 19)
+    deep.mkdir(parents=True)
+    (deep / ("f" * (4094 - len(str(deep))))).touch()
+    with pytest.raises(Misbehaviour, match="a path of more than"):
+        captured(DirectoryDriver(place))
+
+
 def test_hard_links_are_kept_and_sockets_stay_out(place: Path) -> None:
     (place / "one").write_bytes(b"same")
     (place / "two").hardlink_to(place / "one")

@@ -102,3 +102,16 @@ def test_a_place_is_made_anew_though_the_service_forbade_to_write_there(tmp_path
 def test_a_project_that_can_not_be_copied_is_told(tmp_path: Path) -> None:
     with pytest.raises(StorageBroken, match=r"can't be made anew: .*No such file"):
         Place(tmp_path / "place", tmp_path / "gone").prepare()
+
+
+def test_a_path_that_only_the_service_can_name_is_a_stray(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    place = Place(tmp_path / "place", tmp_path / "project")
+    (tmp_path / "project").mkdir()
+    place.prepare()
+    monkeypatch.chdir(tmp_path / "place")
+    deep = Path(*["d" * 200] * 20)
+    deep.mkdir(parents=True)
+    (deep / ("f" * 70)).touch()
+    assert place.strays()[0] == "d" * 60 + "..."
+    place.prepare()
+    assert place.strays() == []

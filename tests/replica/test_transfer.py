@@ -24,7 +24,7 @@ from outlive.replica.transfer import (
     Offer,
     beats_replay,
 )
-from outlive.storage.snapshots import Manifest, seal
+from outlive.storage.manifest import Manifest, seal
 from outlive.types import Batch, Membership, ReplicaId
 
 SLICES = [random.Random(number).randbytes(40_000) for number in range(40)]
@@ -118,7 +118,8 @@ async def test_a_snapshot_that_no_drill_has_compared_is_not_taken_where_one_has(
     await cluster.trimmed(1, 2)
     for copy in cluster.up.values():
         start = copy.ordering.base.slot
-        copy.store.proven = 0 if restarted else start
+        copy.store.proven = 0
+        copy.store.prove(0 if restarted else start)
         copy.store.log_start = functools.partial(int, start if restarted else 0)
     proven = max(copy.ordering.base.slot for copy in cluster.up.values())
     late = behind(cluster, 3)
@@ -132,7 +133,8 @@ async def test_a_snapshot_that_no_drill_has_compared_is_not_taken_where_one_has(
 async def test_a_peer_without_drills_proves_no_snapshot(cluster: Cluster) -> None:
     await cluster.trimmed(1, 2)
     store = cluster.up[1].store
-    store.proven = store.held[1].slot
+    store.proven = 0
+    store.prove(store.held[1].slot)
     late = behind(cluster, 3)
     late.store.proven = 0
     late.run_transfer()
@@ -144,7 +146,8 @@ async def test_a_peer_without_drills_proves_no_snapshot(cluster: Cluster) -> Non
 async def test_a_snapshot_that_is_not_proven_is_taken_if_no_other_reaches_far_enough(cluster: Cluster) -> None:
     await cluster.trimmed(1)
     store = cluster.up[1].store
-    store.proven = store.held[1].slot
+    store.proven = 0
+    store.prove(store.held[1].slot)
     late = behind(cluster, 3)
     late.run_transfer()
     await late.transfer.obtain(store.proven + 1)

@@ -31,7 +31,7 @@ from outlive.types import ReplicaId, Slot
 def test_the_point_is_behind_the_older_snapshot_and_everybodys(
     own: tuple[Slot, ...], live: tuple[Slot, ...], point: Slot
 ) -> None:
-    assert trim_point(own, live) == point
+    assert trim_point(own, live, lambda slot: True) == point
 
 
 @pytest.fixture
@@ -70,12 +70,15 @@ def test_a_fetched_snapshot_that_is_not_applied_yet_does_not_count(ordering: Mem
 
 def test_no_snapshot_stands_for_the_log_that_was_never_restored(ordering: MemoryOrdering, tmp_path: Path) -> None:
     one = trimmer(ordering, tmp_path, {})
-    one._store.proven = 39  # type: ignore[union-attr]
+    assert one._store is not None
+    one._store.proven = 0
+    for peers in (39, 45):
+        one._store.prove(peers)
+        one.look()
+        assert ordering.base.slot == 0
+    made(one._store, 45, index=90)
     one.look()
-    assert ordering.base.slot == 0
-    one._store.prove(45)  # type: ignore[union-attr]
-    one.look()
-    assert ordering.base.slot == 40
+    assert ordering.base.slot == 45
 
 
 async def test_a_log_that_nothing_trims_is_warned_of_as_it_grows(

@@ -11,7 +11,7 @@ from outlive.consensus.messages import Learned
 from outlive.consensus.paxos.messages import Accept, Accepted, Heartbeat, Prepare, Promise
 from outlive.sim.disk import Image
 from outlive.sim.invariants import digests
-from outlive.storage.snapshots import Facts
+from outlive.storage.manifest import Facts
 from outlive.types import NOOP, Ballot, Base, Batch, Slot, Vote, founding
 
 

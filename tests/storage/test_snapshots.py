@@ -10,24 +10,12 @@ import sys
 from pathlib import Path
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 from tests.storage.made import CLUSTER, facts, made
 
 from outlive import limits
 from outlive.errors import IdentityRefused, Misbehaviour, StorageBroken
-from outlive.storage.snapshots import (
-    DAMAGED,
-    NEW,
-    PARTIAL,
-    WHOLE,
-    Chunk,
-    Manifest,
-    SnapshotStore,
-    chunk_hash,
-    seal,
-    unseal,
-)
+from outlive.storage.manifest import chunk_hash
+from outlive.storage.snapshots import DAMAGED, NEW, PARTIAL, WHOLE, SnapshotStore
 
 STATE = random.Random(1).randbytes(200_000)
 SLICES = [random.Random(number).randbytes(30_000) for number in range(5)]
@@ -200,36 +188,6 @@ def test_another_clusters_directory_is_refused(store: SnapshotStore, tmp_path: P
         SnapshotStore(tmp_path, "other")
 
 
-def test_another_format_is_refused() -> None:
-    sealed = bytearray(seal(Manifest(CLUSTER, "http", facts(1), (), ())))
-    assert unseal(bytes(sealed)).cluster == CLUSTER
-    sealed[17] += 1
-    with pytest.raises(StorageBroken, match="format 2, this release reads 1"):
-        unseal(bytes(sealed))
-
-
-@pytest.mark.parametrize(
-    "chunk",
-    [Chunk(0, b"h" * 32), Chunk(-1, b"h" * 32), Chunk(limits.SNAPSHOT_CHUNK_BYTES + 1, b"h" * 32), Chunk(5, b"h" * 31)],
-)
-def test_impossible_chunks_are_refused(chunk: Chunk) -> None:
-    with pytest.raises(StorageBroken, match="impossible"):
-        unseal(seal(Manifest(CLUSTER, "http", facts(1), (chunk,), ())))
-
-
-def test_a_manifest_of_too_much_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "SNAPSHOT_BYTES_MAX", 9)
-    with pytest.raises(StorageBroken, match="larger than 9 bytes"):
-        unseal(seal(Manifest(CLUSTER, "http", facts(1), (Chunk(5, b"h" * 32),) * 2, ())))
-
-
-@settings(deadline=None)
-@given(st.binary(max_size=200) | st.binary(max_size=100).map(lambda rest: b"outlive snapshot\0\1" + rest))
-def test_no_bytes_make_unseal_fail_otherwise(data: bytes) -> None:
-    with pytest.raises(StorageBroken):
-        unseal(data)
-
-
 # --- how many --------------------------------------------------------------------------------------------------------
 
 
@@ -240,19 +198,30 @@ def test_the_newest_two_are_kept(store: SnapshotStore, tmp_path: Path) -> None:
     assert len(files(tmp_path, WHOLE)) == 2
 
 
-def test_where_snapshots_are_proven_the_last_of_these_and_the_next_to_be_are_kept(store: SnapshotStore) -> None:
-    """However many are taken until the next is proven, one that is old enough is still there then."""
-    store.proven = 0
+def test_the_last_that_is_proven_is_kept_and_the_one_on_trial(store: SnapshotStore) -> None:
+    """However many are taken during a drill, peers can still fetch the one that it has proven."""
+    store.proven, store.on_trial = 0, 2
     for slot in range(1, 6):
         made(store, slot)
-    assert [snapshot.slot for snapshot in store.held] == [5, 4, 1]
-    store.prove(4)
+    assert [snapshot.slot for snapshot in store.held] == [5, 4, 2]
     store.prove(2)
-    made(store, 6)
-    assert [snapshot.slot for snapshot in store.held] == [6, 5, 4]
-    for slot in range(7, 10):
+    store.on_trial = 4
+    for slot in range(6, 9):
         made(store, slot)
-    assert [snapshot.slot for snapshot in store.held] == [9, 8, 5, 4]
+    assert [snapshot.slot for snapshot in store.held] == [8, 7, 4, 2]
+    store.prove(4)
+    made(store, 9)
+    assert [snapshot.slot for snapshot in store.held] == [9, 8, 4]
+
+
+def test_a_proof_holds_for_one_slot_and_until_snapshots_are_dropped(store: SnapshotStore) -> None:
+    store.proven = 0
+    store.prove(2)
+    store.prove(4)
+    assert [*filter(store.is_proven, range(6))] == [2, 4]
+    store.drop(3, 9)
+    store.prove(4)  # a peer has not heard of that yet
+    assert not store.is_proven(4)
 
 
 def test_the_one_where_the_log_starts_is_kept_when_a_restart_has_forgotten_what_is_proven(store: SnapshotStore) -> None:
@@ -260,7 +229,7 @@ def test_the_one_where_the_log_starts_is_kept_when_a_restart_has_forgotten_what_
     store.proven, store.log_start = 0, lambda: 2
     for slot in range(1, 7):
         made(store, slot)
-    assert [snapshot.slot for snapshot in store.held] == [6, 5, 3, 2]
+    assert [snapshot.slot for snapshot in store.held] == [6, 5, 2]
 
 
 def test_one_in_doubt_is_used_when_there_is_nothing_else(store: SnapshotStore) -> None:

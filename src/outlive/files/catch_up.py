@@ -23,7 +23,8 @@ from outlive.files.mirror import ImageBroken, Mirror
 from outlive.ordering import Ordering
 from outlive.replica.drivers import PiecesReader
 from outlive.replica.transfer import Transfer
-from outlive.storage.snapshots import Chunk, Facts, Manifest, Snapshot, SnapshotStore, SnapshotWriter
+from outlive.storage.manifest import Chunk, Facts, Manifest
+from outlive.storage.snapshots import Snapshot, SnapshotStore, SnapshotWriter
 from outlive.types import Index
 
 log = structlog.get_logger(room="files")

@@ -30,7 +30,7 @@ from outlive.replica.majority import Majority
 from outlive.replica.notes import FOR_EVER, note_of
 from outlive.replica.sessions import EXECUTE, SessionTable, Verdict
 from outlive.replica.upstream import Answer, CallFailed, Upstream
-from outlive.storage.snapshots import Facts
+from outlive.storage.manifest import Facts
 from outlive.types import NO_BASE, Batch, Command, Index, Membership, Outcome, Slot, founding
 from outlive.wire import decode_batch
 

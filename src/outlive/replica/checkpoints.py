@@ -25,7 +25,8 @@ from outlive.replica.apply import Applier, Mark
 from outlive.replica.drivers import StateDriver
 from outlive.replica.notes import FOR_EVER
 from outlive.replica.samples import Samples
-from outlive.storage.snapshots import Chunk, Facts, Manifest, Snapshot, SnapshotStore, SnapshotWriter
+from outlive.storage.manifest import Chunk, Facts, Manifest
+from outlive.storage.snapshots import Snapshot, SnapshotStore, SnapshotWriter
 from outlive.types import Index, Membership, ReplicaId
 
 log = structlog.get_logger(room="replica")

@@ -4,7 +4,7 @@ Now and then one replica of the cluster has a stand-in begin with a snapshot, ex
 compares the two states. The later one is a peer's if that comes in time: then it also shows whether the copies are
 still equal. It takes place in a process of its own; here is decided when, and what follows:
 
-    passed    the earlier snapshot is *proven*: every replica may trim its log up to there, and peers are told
+    passed    the earlier snapshot is *proven*: peers fetch it, and every replica may trim its log up to there
     failed    no later snapshot is proven until one passes, and the operator is told why
     parted    equal commands led to another state: the same, and by `on_parted` all writes are refused
 
@@ -181,7 +181,7 @@ class Drill:
         while True:
             if held := self._store.held:
                 start = next((snapshot for snapshot in held if snapshot.slot <= last), held[-1])  # or the oldest
-                self._store.pin(start.hash)
+                self._store.on_trial = start.slot
                 if borrowed := self._transfer.borrow(start.slot):
                     return start, borrowed.snapshot, borrowed.peer
                 own = [one for one in held if start.slot < one.slot <= self._ordering.status().point]
@@ -267,7 +267,10 @@ _TOLD = {
 }
 _HINTS = {
     "failed": "have the service take back what it gives out; what it printed is in drill.log",
-    "parted": "have the service decide by Outlive-Time and Outlive-Seed, and its snapshot hold all that it goes by",
+    "parted": (
+        "have the service decide by Outlive-Time and Outlive-Seed, and its snapshot hold all that it goes by; give a"
+        " GET that changes state a route of mode `ordered`"
+    ),
 }
 
 

@@ -36,6 +36,8 @@ from outlive.errors import Misbehaviour
 from outlive.replica.processes import MARK, Processes
 
 PIECE_BYTES = 64 * 1024
+NAME_BYTES_MAX = 3800
+"""Of a path in a directory's state. Linux allows 4,095, which has to hold the directory of a restore or a drill too."""
 _ABSOLUTE = "OUTLIVE.absolute"
 """Marks a link that has to be absolute again: a relative one leads elsewhere once the service moves it."""
 _AS_WRITTEN = "as written"
@@ -325,6 +327,9 @@ def _add(archive: tarfile.TarFile, path: Path, root: Path, names: dict[int, str]
     """Add what is at `path`. `names` has the first name of each file with several, by its inode."""
     found = path.lstat()
     info = tarfile.TarInfo(path.relative_to(root).as_posix())
+    if len(os.fsencode(info.name)) > NAME_BYTES_MAX:
+        what = f"the state holds a path of more than {NAME_BYTES_MAX} bytes, {info.name[:60]!r}..."
+        raise Misbehaviour(what, "remove it: it could not be put back")
     info.mode = stat.S_IMODE(found.st_mode)
     info.pax_headers = {_ATTRIBUTE + name.hex(): value.hex() for name, value in attributes(path).items()}
     if stat.S_ISDIR(found.st_mode):
@@ -369,7 +374,9 @@ def _set_attributes(path: Path, member: tarfile.TarInfo) -> None:
 def _target(link: Path, root: Path) -> str:
     """Return where a link leads, so that it does in another directory too. Raises Misbehaviour if that is elsewhere."""
     target = os.readlink(link)  # pathlib would tidy it, and some services keep data there
-    if not Path(os.path.realpath(link)).is_relative_to(os.path.realpath(root)):
+    # One that leaves and comes back by the directory's name would lead elsewhere in a restore, which has another.
+    leaves = os.path.normpath(link.parent.relative_to(root) / target).partition("/")[0] == ".."
+    if leaves or not Path(os.path.realpath(link)).is_relative_to(os.path.realpath(root)):
         raise Misbehaviour(
             f"the state holds a link out of its directory, to {target!r}", "have the service copy the file"
         )

@@ -6,6 +6,8 @@ snapshot and the log, and files that were left over would make this copy differ 
 
 from __future__ import annotations
 
+import errno
+import os
 import re
 import stat
 from pathlib import Path
@@ -56,10 +58,16 @@ class Place(NamedTuple):
 def _files(directory: Path) -> dict[str, tuple[int, ...]]:
     """Return by name the kind and rights of all that is in there; but for directories, size and time of change too."""
     found: dict[str, tuple[int, ...]] = {}
-    for path in walk(directory, _is_cache) if directory.exists() else ():
-        status = path.lstat()
-        contents = () if stat.S_ISDIR(status.st_mode) else (status.st_size, status.st_mtime_ns)
-        found[str(path.relative_to(directory))] = status.st_mode, *contents
+    try:
+        for path in walk(directory, _is_cache) if directory.exists() else ():
+            status = path.lstat()
+            contents = () if stat.S_ISDIR(status.st_mode) else (status.st_size, status.st_mtime_ns)
+            found[str(path.relative_to(directory))] = status.st_mode, *contents
+    except OSError as error:
+        if error.errno != errno.ENAMETOOLONG:
+            raise
+        # Only the service can have made that, by a relative path. One change is all that has to be known.
+        found[f"{os.path.relpath(error.filename, directory)[:60]}..."] = ()
     return found
 
 

@@ -23,7 +23,8 @@ from outlive.addresses import split_address
 from outlive.protocols.canonical import read_bytes
 from outlive.replica.difference import Difference
 from outlive.replica.fatal_reads import FatalReads
-from outlive.storage.snapshots import HASH_BYTES, Sample, Snapshot, chunk_hash
+from outlive.storage.manifest import HASH_BYTES, Sample, chunk_hash
+from outlive.storage.snapshots import Snapshot
 from outlive.types import Call, Index
 
 ANSWER, KEY_ORDER, NO_ANSWER = "its answer", "the order of its keys", "which gets no answer"

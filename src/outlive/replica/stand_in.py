@@ -48,7 +48,8 @@ from outlive.replica.service import Service
 from outlive.replica.sessions import SessionTable
 from outlive.replica.starter import Starter
 from outlive.replica.upstream import Upstream
-from outlive.storage.snapshots import Facts, Snapshot, SnapshotStore
+from outlive.storage.manifest import Facts
+from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import NO_BASE, Base, Batch, Index, Membership, Outcome, ReplicaId, Slot
 from outlive.wire import decode_batch
 

@@ -2,7 +2,8 @@
 
 Every replica tells the others about once a second how far it is and what snapshots it offers. One that needs a
 snapshot, or would be back sooner by one than by executing what it has missed, fetches one: the manifest from the peer
-that offers it, verified by its hash; the chunks, by their hashes, from every peer that is heard.
+that offers it, verified by its hash; the chunks, by their hashes, from every peer that is heard. All fetch the one that
+a drill has just proven, since they may cut their logs nowhere else.
 
 It takes the newest that a drill has proven. A later one is a single copy's word: if that copy has parted, two of three
 would be wrong. Such a one is taken only if nothing else reaches far enough. A drill *borrows* one to compare it: that
@@ -36,7 +37,8 @@ from outlive.replica.chunk_requests import ChunkRequests
 from outlive.replica.misread import KeptMisread, Misread
 from outlive.replica.peers import PeerChannel
 from outlive.replica.samples import Samples
-from outlive.storage.snapshots import ALL_TRUSTED, Manifest, Partial, Snapshot, SnapshotStore, chunk_hash, unseal
+from outlive.storage.manifest import Manifest, chunk_hash, unseal
+from outlive.storage.snapshots import ALL_TRUSTED, Partial, Snapshot, SnapshotStore
 from outlive.types import Index, ReplicaId, Slot
 from outlive.wire import MessageCodec
 
@@ -65,10 +67,12 @@ class Offer(msgspec.Struct, frozen=True, array_like=True, tag=0):
     misread: Misread | None = None
     trusted: tuple[Slot, Index, int, bytes] = _NO_SNAPSHOT
     """Slot, index, size and hash of its newest snapshot that is proven."""
+    version: str = ""
+    """Of its service."""
 
     def of_trusted(self) -> Offer:
         """Return the offer of that one."""
-        return Offer(self.applied, *self.trusted, self.proven)
+        return Offer(self.applied, *self.trusted, self.proven, version=self.version)
 
 
 class AskManifest(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -160,6 +164,8 @@ class Transfer:
         self.on_overtaken: Callable[[], None] = lambda: None
         self.samples: Samples | None = None
         self.misread: KeptMisread | None = None
+        self.version = ""
+        """Of the service."""
         self._channel = channel
         self.store = store
         self._ordering = ordering
@@ -275,7 +281,8 @@ class Transfer:
     def _tell(self, to: tuple[ReplicaId, ...], reads: tuple[bytes, ...] = ()) -> None:
         store, misread = self.store, self.misread.found if self.misread else None
         newest, trusted = _described(next(iter(store.held), None)), _described(store.trusted)
-        offer = Offer(self._applied(), *newest, store.proven, not self._ordering.writable, reads, misread, trusted)
+        full = not self._ordering.writable
+        offer = Offer(self._applied(), *newest, store.proven, full, reads, misread, trusted, self.version)
         self._channel.send(to, CODEC.encode(offer))
 
     def _on_offer(self, sender: ReplicaId, offer: Offer) -> None:
@@ -362,7 +369,8 @@ class Transfer:
         # A peer without drills trusts all its snapshots. That counts only where there are none here either.
         drilled = [one for one in offers if one[1].proven != ALL_TRUSTED or self.store.proven == ALL_TRUSTED]
         trusted = ((peer, offer.of_trusted()) for peer, offer in drilled)
-        worth = [(peer, offer) for peer, offer in trusted if self._is_needed(offer) or self._saves_time(offer)]
+        reasons = self._is_needed, self._saves_time, self._allows_trimming
+        worth = [(peer, offer) for peer, offer in trusted if any(reason(offer) for reason in reasons)]
         if not worth and self._heard.keys() >= {*self._channel.peers()}:  # else a proven one may be offered yet
             worth = [(peer, offer) for peer, offer in offers if self._is_needed(offer)]
         return self._newest(worth)
@@ -389,6 +397,15 @@ class Transfer:
 
     def _is_needed(self, offer: Offer) -> bool:
         return self._newest_slot() < self._needed <= offer.slot and offer.snapshot not in self.store.doubted
+
+    def _allows_trimming(self, offer: Offer) -> bool:
+        """The log is cut only at a snapshot that a drill has tried, and this replica's own are of other slots."""
+        store, trusted = self.store, self.store.trusted
+        if store.proven == ALL_TRUSTED or not store.is_proven(offer.slot) or offer.version != self.version:
+            return False
+        here = max(trusted.slot if trusted else 0, self._ordering.base.slot)
+        is_new = here < offer.slot <= self._ordering.status().point and offer.snapshot not in store.doubted
+        return is_new and self._ordering.writable
 
     def _saves_time(self, offer: Offer) -> bool:
         held = self.store.held

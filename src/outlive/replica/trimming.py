@@ -5,10 +5,8 @@ one to two distances between checkpoints. Members that are heard hold it back to
 damaged record of theirs is still in somebody's log. Members that are not heard hold nothing back: those two distances
 are the bound up to which they may go on from the log; later they come back by a snapshot.
 
-And it keeps the log after the newest snapshot that is proven by a drill, here or at a peer: one that nobody has tried
-may be good for nothing.
-
-The log always starts at a snapshot that is here, and that one is kept. All later ones may have to be dropped.
+The log is cut only at a snapshot that is here and is proven by a drill, and that one is kept. One that nobody has tried
+may be good for nothing, even if a later one was proven: its state may have been above the service's limit for a body.
 """
 
 from __future__ import annotations
@@ -26,13 +24,13 @@ from outlive.types import ReplicaId, Slot
 log = structlog.get_logger(room="replica")
 
 
-def trim_point(own: Sequence[Slot], live: Iterable[Slot]) -> Slot:
+def trim_point(own: Sequence[Slot], live: Iterable[Slot], is_proven: Callable[[Slot], bool]) -> Slot:
     """Return the slot up to which the log may go; 0 for nothing of it.
 
     Args: the slots of the snapshots here, newest first, and of the newest one of every other member that is heard.
     """
     bound = min((*own[1:2], *live), default=0)
-    return next((slot for slot in own[1:] if slot <= bound), 0)
+    return next((slot for slot in own[1:] if slot <= bound and is_proven(slot)), 0)
 
 
 class Trimmer:
@@ -71,8 +69,7 @@ class Trimmer:
             live = self._live()
             others = [live[member] for member in self._ordering.membership.members if member in live]
             own = [snapshot.slot for snapshot in self._store.held if snapshot.slot <= self._point()]
-            proven = next((slot for slot in own if slot <= self._store.proven), 0)
-            point = trim_point(own, (proven, *others))
+            point = trim_point(own, others, self._store.is_proven)
             if point > self._ordering.base.slot:
                 self._ordering.trim(self._ordering.base_at(point))
         self._warn()

@@ -155,7 +155,7 @@ class Copy:
         self.checkpoints = Checkpoints(applier, store, driver, options.cluster, schedule)
         self.checkpoints.is_dying = self.service.is_dying
         self.checkpoints.is_ready = lambda: self.recovery.ready
-        self.checkpoints.version = version
+        self.checkpoints.version = transfer.version = version
         check = read_back.check if read_back else None
         self._restorer = Restorer(store, driver, ordering, transfer.obtain, check)
         self._restorer.log_is_coming, self._restorer.version = transfer.log_is_coming, version

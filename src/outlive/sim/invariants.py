@@ -23,7 +23,7 @@ from outlive.errors import Broken
 from outlive.sim.disk import Image
 from outlive.sim.rules import Record, RulesFactory
 from outlive.sim.violation import Violation, require
-from outlive.storage.snapshots import Facts
+from outlive.storage.manifest import Facts
 from outlive.types import Ballot, Base, Batch, Command, Index, Membership, ReplicaId, Slot
 from outlive.wire import decode_batch
 

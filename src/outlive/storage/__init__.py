@@ -9,6 +9,7 @@ values are the same everywhere; any other damage ends the replica's life as this
 - `identity` ties a directory to one replica of one cluster, and to one process at a time.
 - `lmdb` is the durable store, which `verify` scans before it is opened; `memory` is the one for tests and throw-away
   clusters.
+- `snapshots` keeps what stands for the log before the base, each described by a `manifest`.
 - `room` tells how full the disk is, `rescue` makes a lone survivor of a lost majority the whole cluster.
 
 Every store passes tests/contracts/test_stores.py.

@@ -15,7 +15,7 @@ Rules:
 - No byte is handed out that was not verified. Damage makes this one snapshot unusable (`StorageBroken`), nothing else.
 - Which chunks of a partial one are there is never written down: it is told by their hashes.
 - The newest two are kept, and for a while those that a peer is fetching. So is the one where the log starts, the
-  newest that is proven, and the oldest that is not: whichever later one is proven next, this one is with it.
+  newest that is proven, and the one that a drill is trying.
 - One that the service did not take back is used again only when there is nothing else.
 
 Everything here blocks on the disk and may be called from any thread; a reader keeps no file open between two calls.
@@ -31,108 +31,26 @@ import struct
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from hashlib import blake2b
 from pathlib import Path
-from typing import NamedTuple
 
-import msgspec
 import structlog
 
 from outlive import limits
 from outlive.durable import fsync_path, remove_tree
 from outlive.errors import IdentityRefused, Misbehaviour, StorageBroken
+from outlive.storage.manifest import Chunk, Manifest, chunk_hash, seal, unseal
 from outlive.storage.room import Room, room_at
-from outlive.types import Base, Index, Membership, Slot
+from outlive.types import Index, Slot
 
 log = structlog.get_logger(room="storage")
 
 ALL_TRUSTED: Slot = limits.COUNTER_MAX
 """What counts as proven where there are no drills."""
 DIRECTORY_NAME = "snapshots"
-HASH_BYTES = 32
-FORMAT = 1
-_MAGIC = b"outlive snapshot\0"
+_PROOFS_KEPT = 8
+"""A proven snapshot may take so long to fetch that later ones are proven meanwhile."""
 _TRAILER = struct.Struct(">Q32s")
 WHOLE, PARTIAL, NEW, DAMAGED = ".snapshot", ".partial", ".new", ".damaged"
-
-
-class Chunk(NamedTuple):
-    """A piece of a snapshot; `hash` is its BLAKE2b-256."""
-
-    length: int
-    hash: bytes
-
-
-class Facts(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What all replicas agree on at a point of the log, beside the service's state and the session table."""
-
-    base: Base
-    membership: Membership
-    """In force for the slot after `base`."""
-    time_ms: int
-    digest: bytes
-    digest_complete: bool
-    log_bytes: int
-    """Payload of all batches up to `base`; checkpoints are scheduled by it."""
-
-
-class Sample(NamedTuple):
-    """A read, and the digest of what the service answered when the snapshot was taken."""
-
-    head: bytes
-    digest: bytes
-
-
-class Manifest(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """What a snapshot holds. Encoded by `seal`, which adds the format's version."""
-
-    cluster: str
-    driver: str
-    """How the service's state was taken: only the same way can put it back."""
-    facts: Facts
-    service: tuple[Chunk, ...]
-    sessions: tuple[Chunk, ...]
-    version: str = ""
-    """Of the service that gave the state out."""
-    samples: tuple[Sample, ...] = ()
-
-    @property
-    def chunks(self) -> tuple[Chunk, ...]:
-        """All chunks, in the order in which they are stored."""
-        return self.service + self.sessions
-
-
-_encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(Manifest)
-
-
-def chunk_hash(data: bytes | memoryview) -> bytes:
-    """Return the BLAKE2b-256 of `data`."""
-    return blake2b(data, digest_size=HASH_BYTES).digest()
-
-
-def seal(manifest: Manifest) -> bytes:
-    """Return the manifest as bytes; their hash names the snapshot."""
-    return _MAGIC + bytes((FORMAT,)) + _encoder.encode(manifest)
-
-
-def unseal(data: bytes) -> Manifest:
-    """Return the manifest in `data`. Raises `StorageBroken` on another format, on nonsense and on sizes past bounds."""
-    start = len(_MAGIC) + 1
-    if data[: len(_MAGIC)] != _MAGIC or not start <= len(data) <= limits.MANIFEST_BYTES_MAX:
-        raise StorageBroken("this is no manifest of a snapshot")
-    if data[start - 1] != FORMAT:
-        raise StorageBroken(f"manifest has format {data[start - 1]}, this release reads {FORMAT}")
-    try:
-        manifest = _decoder.decode(memoryview(data)[start:])
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise StorageBroken(f"manifest does not decode: {error}") from error
-    chunks = manifest.chunks
-    if not all(0 < size <= limits.SNAPSHOT_CHUNK_BYTES and len(hash_) == HASH_BYTES for size, hash_ in chunks):
-        raise StorageBroken("manifest names a chunk of an impossible length")
-    if sum(chunk.length for chunk in chunks) > limits.SNAPSHOT_BYTES_MAX:
-        raise StorageBroken(f"snapshot is larger than {limits.SNAPSHOT_BYTES_MAX} bytes")
-    return manifest
 
 
 class _Stored:
@@ -344,7 +262,11 @@ class SnapshotStore:
         self._held: tuple[Snapshot, ...] = ()
         """Newest first; replaced as a whole, so that it may be read without the lock."""
         self.proven = ALL_TRUSTED
-        """A drill here or at a peer has started a service from the snapshot of this slot. `Drill` starts it at 0."""
+        """The last slot from whose snapshot a drill, here or at a peer, has started a service. `Drill` starts at 0."""
+        self._proofs: tuple[Slot, ...] = ()
+        """That slot, and some such before it. Snapshots between them may still be too large to be put back."""
+        self.on_trial: Slot = 0
+        """The slot of the snapshot that the last drill here began with."""
         self.log_start: Callable[[], Slot] = lambda: 0
         """Returns the slot up to which the log is cut. Unlike `proven`, that is still known after a restart."""
         self.doubted: frozenset[bytes] = frozenset()
@@ -369,14 +291,18 @@ class SnapshotStore:
 
     @property
     def proven_index(self) -> Index:
-        """Of the newest snapshot here that is known to be proven; 0 if there is none, as after a restart."""
+        """Of the newest snapshot here that is no later than a proven one; 0 if there is none, as after a restart."""
         return next((snapshot.index for snapshot in self.held if snapshot.slot <= self.proven), 0)
 
     @property
     def trusted(self) -> Snapshot | None:
         """The newest that is proven. The one where the log starts was, though a restart has forgotten that."""
-        last = max(self.proven, self.log_start())
-        return next((snapshot for snapshot in self.held if snapshot.slot <= last), None)
+        start = self.log_start()
+        return next((one for one in self.held if self.is_proven(one.slot) or one.slot == start), None)
+
+    def is_proven(self, slot: Slot) -> bool:
+        """Say whether a drill has started a service from the snapshot of just this slot, or there are no drills."""
+        return self.proven == ALL_TRUSTED or slot in self._proofs
 
     def newest_sound(self) -> Snapshot | None:
         """Return the newest snapshot after all of it was verified; damaged ones are put aside."""
@@ -427,7 +353,8 @@ class SnapshotStore:
     def prove(self, slot: Slot) -> None:
         """Learn that a drill has started a service from the snapshot of a slot, here or at a peer."""
         with self._lock:
-            self.proven = max(self.proven, slot)
+            if slot > self.proven:
+                self.proven, self._proofs = slot, (slot, *self._proofs[:_PROOFS_KEPT])
 
     def doubt(self, snapshot: Snapshot) -> None:
         """Use this one no more, as long as there is another way to the present state."""
@@ -521,6 +448,7 @@ class SnapshotStore:
     def drop(self, first: Index, last: Index) -> None:
         """Never use the snapshots from `first` to `last` again: what they hold was undone, or differs among copies."""
         self.drops += 1
+        self._proofs = ()  # or one of these would be fetched again, from a peer that has not dropped it yet
         for snapshot in self._held:
             if first <= snapshot.index <= last:
                 self.quarantine(snapshot, "what it holds is not the same everywhere, or undone")
@@ -530,11 +458,11 @@ class SnapshotStore:
         self._pins = {one: at for one, at in self._pins.items() if now - at < limits.SNAPSHOT_PIN_SECONDS}
         older = self._held[limits.SNAPSHOTS_KEPT :]
         pinned = [one for one in older if one.hash in self._pins][: limits.SNAPSHOTS_PINNED_MAX]
-        proven = [one for one in self.held if one.slot <= self.proven][:1]
+        proven = [one for one in self.held if self.is_proven(one.slot)][:1]
         start = self.log_start()
-        next_proven = [one for one in self.held if one.slot > max(self.proven, start)][-1:]
+        on_trial = [one for one in self.held if one.slot == self.on_trial > max(self.proven, start)]
         first = [one for one in self._held if one.slot >= start > 0][-1:]
-        needless = {one.hash for one in older} - {one.hash for one in (*pinned, *proven, *next_proven, *first)}
+        needless = {one.hash for one in older} - {one.hash for one in (*pinned, *proven, *on_trial, *first)}
         for one in older:
             if one.hash in needless:
                 one.path.unlink(missing_ok=True)

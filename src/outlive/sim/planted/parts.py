@@ -23,7 +23,7 @@ from outlive.replica.sessions import EXECUTE, SessionTable, Verdict
 from outlive.sim.altered import altered
 from outlive.sim.disk import Image
 from outlive.sim.machine import Machine
-from outlive.storage.snapshots import Facts
+from outlive.storage.manifest import Facts
 from outlive.types import Batch, Call, Command, Index, ReplicaId, Reply, Slot, founding
 
 
