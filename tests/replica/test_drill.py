@@ -20,7 +20,7 @@ from outlive.replica.drill import WORK, Drill, Parted, Stage, copied_errors, cop
 from outlive.replica.stand_in import DrillReport
 from outlive.replica.transfer import Offer, Transfer
 from outlive.replica.trimming import Trimmer
-from outlive.storage.snapshots import Snapshot, SnapshotStore
+from outlive.storage.snapshots import Partial, Snapshot, SnapshotStore
 from outlive.types import Batch, ReplicaId
 
 DISTANCE = 30
@@ -155,6 +155,33 @@ async def test_every_log_is_cut_at_the_very_snapshot_that_was_tried(cluster: Clu
         assert begin in [snapshot.index for snapshot in member.copy.store.held]
 
 
+@pytest.mark.parametrize("under_way", [False, True])
+async def test_a_proven_snapshot_that_was_undone_is_not_kept(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, *, under_way: bool
+) -> None:
+    """The peer that offers it has not read the operator's note yet."""
+    leader, may_drill = cluster.members[0].copy, asyncio.Event()
+    begin = leader.store.begin
+    for member in cluster.members:
+        member.drill._ready = may_drill.is_set
+    await cluster.goes_on(DISTANCE)
+
+    def undo_and_begin(data: bytes) -> Partial:
+        leader.store.drop(1, DISTANCE - 1)
+        return begin(data)
+
+    if under_way:
+        monkeypatch.setattr(leader.store, "begin", undo_and_begin)
+    else:
+        leader.store.drop(1, DISTANCE - 1)
+    with capture_logs() as logs:
+        may_drill.set()
+        await until(lambda: leader.store.proven)
+        await until(lambda: not under_way or any(line["event"] == "snapshot not fetched" for line in logs))
+    assert leader.transfer._choice() is None
+    assert [snapshot.index for snapshot in leader.store.held] == [DISTANCE]
+
+
 @pytest.mark.parametrize("unable", [2, 3])
 async def test_one_that_can_hold_no_drill_keeps_nobodys_log_for_ever(cluster: Cluster, unable: int) -> None:
     cluster.members[unable - 1].drill._ready = lambda: False  # its service does not come up, or its disk is full
@@ -257,7 +284,7 @@ async def test_a_peers_snapshot_does_not_stay_where_a_drill_finds_no_room(
 async def test_a_peers_snapshot_that_comes_too_late_for_its_drill_does_not_stay(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 0.3)
+    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 1.0)
     fetch, asked, through = Transfer._manifest, asyncio.Event(), asyncio.Event()
 
     async def slowly(transfer: Transfer, source: ReplicaId, offer: Offer) -> bytes:
@@ -272,10 +299,11 @@ async def test_a_peers_snapshot_that_comes_too_late_for_its_drill_does_not_stay(
     await cluster.goes_on(DISTANCE)
     await until(cluster.drilled)
     (one,) = cluster.drilled()
+    (((_, start), *_),) = one.seen
     own = {*one.home.parent.glob("snapshots/*")}
     with capture_logs() as logs:
         through.set()
-        await until(lambda: any(line["event"] == "snapshot fetched" for line in logs))
+        await until(lambda: any(line["event"] == "snapshot fetched" and line["index"] > start for line in logs))
     assert {*one.home.parent.glob("snapshots/*")} == own
 
 

@@ -119,7 +119,8 @@ async def test_a_snapshot_that_no_drill_has_compared_is_not_taken_where_one_has(
     for copy in cluster.up.values():
         start = copy.ordering.base.slot
         copy.store.proven = 0
-        copy.store.prove(0 if restarted else start)
+        if not restarted:
+            copy.store.prove(start, copy.store.held[1].hash)
         copy.store.log_start = functools.partial(int, start if restarted else 0)
     proven = max(copy.ordering.base.slot for copy in cluster.up.values())
     late = behind(cluster, 3)
@@ -134,7 +135,7 @@ async def test_a_peer_without_drills_proves_no_snapshot(cluster: Cluster) -> Non
     await cluster.trimmed(1, 2)
     store = cluster.up[1].store
     store.proven = 0
-    store.prove(store.held[1].slot)
+    store.prove(store.held[1].slot, store.held[1].hash)
     late = behind(cluster, 3)
     late.store.proven = 0
     late.run_transfer()
@@ -147,7 +148,7 @@ async def test_a_snapshot_that_is_not_proven_is_taken_if_no_other_reaches_far_en
     await cluster.trimmed(1)
     store = cluster.up[1].store
     store.proven = 0
-    store.prove(store.held[1].slot)
+    store.prove(store.held[1].slot, store.held[1].hash)
     late = behind(cluster, 3)
     late.run_transfer()
     await late.transfer.obtain(store.proven + 1)

@@ -31,7 +31,7 @@ from outlive.types import ReplicaId, Slot
 def test_the_point_is_behind_the_older_snapshot_and_everybodys(
     own: tuple[Slot, ...], live: tuple[Slot, ...], point: Slot
 ) -> None:
-    assert trim_point(own, live, lambda slot: True) == point
+    assert trim_point(own, live, own) == point
 
 
 @pytest.fixture
@@ -76,7 +76,7 @@ def test_no_snapshot_stands_for_the_log_that_was_never_restored(ordering: Memory
         one._store.prove(peers)
         one.look()
         assert ordering.base.slot == 0
-    made(one._store, 45, index=90)
+    one._store.prove(45, made(one._store, 45, index=90).hash)
     one.look()
     assert ordering.base.slot == 45
 

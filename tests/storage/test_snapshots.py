@@ -204,24 +204,25 @@ def test_the_last_that_is_proven_is_kept_and_the_one_on_trial(store: SnapshotSto
     for slot in range(1, 6):
         made(store, slot)
     assert [snapshot.slot for snapshot in store.held] == [5, 4, 2]
-    store.prove(2)
+    store.prove(2, store.held[2].hash)
     store.on_trial = 4
     for slot in range(6, 9):
         made(store, slot)
     assert [snapshot.slot for snapshot in store.held] == [8, 7, 4, 2]
-    store.prove(4)
+    store.prove(4, store.held[2].hash)
     made(store, 9)
     assert [snapshot.slot for snapshot in store.held] == [9, 8, 4]
 
 
-def test_a_proof_holds_for_one_slot_and_until_snapshots_are_dropped(store: SnapshotStore) -> None:
-    store.proven = 0
-    store.prove(2)
-    store.prove(4)
-    assert [*filter(store.is_proven, range(6))] == [2, 4]
-    store.drop(3, 9)
-    store.prove(4)  # a peer has not heard of that yet
-    assert not store.is_proven(4)
+def test_a_proof_holds_for_one_snapshot_and_no_other_of_its_slot(store: SnapshotStore) -> None:
+    store.proven, store.log_start = 0, lambda: 4
+    earlier, tried, own = made(store, 2), made(store, 4, b"tried"), made(store, 4, b"own")
+    store.prove(4, tried.hash)
+    store.drop(7, 9)
+    assert [store.is_proven(one.hash) for one in (earlier, tried, own)] == [False, True, False]
+    for slot in (10, 11, 12):
+        store.prove(slot, made(store, slot).hash)
+    assert tried in store.held
 
 
 def test_the_one_where_the_log_starts_is_kept_when_a_restart_has_forgotten_what_is_proven(store: SnapshotStore) -> None:

@@ -5,7 +5,7 @@ compares the two states. The later one is a peer's if that comes in time: then i
 still equal. It takes place in a process of its own; here is decided when, and what follows:
 
     passed    the earlier snapshot is *proven*: peers fetch it, and every replica may trim its log up to there
-    failed    no later snapshot is proven until one passes, and the operator is told why
+    failed    the log is kept from the last proven snapshot on, and the operator is told why
     parted    equal commands led to another state: the same, and by `on_parted` all writes are refused
 
 Which replica it falls to follows from the last snapshot that is proven, so that they take turns without a word. Where
@@ -245,7 +245,7 @@ class Drill:
         self._statistics = DrillStatistics(report.result, why, start.index, end.index)
         facts = {"restored": start.index, "compared": end.index} | ({"why": why} if why else {})
         if report.result == "passed":
-            self._store.prove(start.slot)
+            self._store.prove(start.slot, start.hash)
             log.info("restore drill passed", **facts)
         elif before != report.result:
             log.error(_TOLD[report.result], **facts, hint=_HINTS[report.result])

@@ -358,10 +358,10 @@ class Majority:
         if answered is not None and answered.command.method and ruling is not None and ruling.blamed == index:
             self.last_set_aside = letter(index, answered.command, ruling.cause, ruling.differing)
         agreement = self.agreement
-        # The log is being read, so `known` is where the ruling stands: after all that an earlier life answered. That
-        # one may have answered this command, though the ledger no longer says so because it was excused.
-        is_news = index <= agreement.recalled < self.ahead.known
-        if agreement.in_contract_state and (is_news or agreement.has_answer(index)):
+        # An earlier life got as far as `recalled`. The log is being read, so the ruling stands at `known`.
+        # The ledger alone won't do: it forgets an answer that was excused.
+        passed_before_the_ruling = index <= agreement.recalled and agreement.recalled < self.ahead.known
+        if agreement.in_contract_state and (passed_before_the_ruling or agreement.has_answer(index)):
             self.wrong.set(index)  # an earlier life may have executed it, and such a service has kept that
         self._begin_again(index, SET_ASIDE)
 
@@ -374,8 +374,8 @@ class Majority:
     def _begin_again(self, index: Index, why: str) -> None:
         """Have this copy rebuilt, if it may have executed the command at `index`."""
         if self.last_sent() >= index:
-            # What this copy says from now on rests on it. What it said before is known, and compared by itself.
-            # So it counts as differing from where it stands. `Agreement._adopt` lowers that if it has answered `index`.
+            # No further answer of this copy may count, so it differs from `executed` on, where it stands now.
+            # Its earlier answers are compared as usual: if it has answered `index`, `Agreement._adopt` marks that too.
             # If `executed` is 0 this marks nothing, and need not: `record` refuses an answer to what is set aside.
             self.agreement.disregard(self.agreement.executed)
             self.on_rebuild(Trouble(index, why))

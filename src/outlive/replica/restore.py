@@ -187,7 +187,7 @@ class Restorer:
         """
         snapshot = self._restored
         is_own = snapshot is not None and snapshot.manifest.version == self.version
-        if snapshot and is_own and snapshot.slot > self._store.proven and self._can_start_before(snapshot):
+        if snapshot and is_own and not self._store.is_proven(snapshot.hash) and self._can_start_before(snapshot):
             self._doubted = self._doubted or _Doubted(snapshot, command, request)
             self._store.doubt(snapshot)
             return True

@@ -293,7 +293,8 @@ class Transfer:
         if self.misread and offer.misread:
             self.misread.learn(offer.misread)
         if offer.proven <= offer.slot:  # else it may be ALL_TRUSTED, which proves nothing
-            self.store.prove(offer.proven)
+            trusted = offer.of_trusted()
+            self.store.prove(offer.proven, trusted.snapshot if trusted.slot == offer.proven else b"")
         if before is None or not self._lately(before):
             self._tell((sender,))  # it has just come, and may be in need
         self._news.set()
@@ -346,11 +347,11 @@ class Transfer:
             if (choice := to_keep or self._choice_to_borrow()) is None:
                 await self._news.wait()
                 continue
-            source, offer = choice
+            (source, offer), drops = choice, self.store.drops
             try:
                 partial = await self._fetch(source, offer)
                 if to_keep:
-                    await asyncio.to_thread(self.store.finish, partial)
+                    await self._keep(partial, drops)
                 else:
                     self._lend(source, partial)
             except (Misbehaviour, StorageBroken, OSError) as error:
@@ -369,8 +370,7 @@ class Transfer:
         # A peer without drills trusts all its snapshots. That counts only where there are none here either.
         drilled = [one for one in offers if one[1].proven != ALL_TRUSTED or self.store.proven == ALL_TRUSTED]
         trusted = ((peer, offer.of_trusted()) for peer, offer in drilled)
-        reasons = self._is_needed, self._saves_time, self._allows_trimming
-        worth = [(peer, offer) for peer, offer in trusted if any(reason(offer) for reason in reasons)]
+        worth = [(peer, offer) for peer, offer in trusted if self._is_needed(offer) or self._is_useful(offer)]
         if not worth and self._heard.keys() >= {*self._channel.peers()}:  # else a proven one may be offered yet
             worth = [(peer, offer) for peer, offer in offers if self._is_needed(offer)]
         return self._newest(worth)
@@ -379,7 +379,8 @@ class Transfer:
         if self._borrow_after is None or self._borrowed:
             return None
         after, point, members = self._borrow_after, self._ordering.status().point, self._ordering.membership.members
-        return self._newest(one for one in self._offers() if one[0] in members and after < one[1].slot <= point)
+        sound = ((peer, offer) for peer, offer in self._offers() if offer.index > self.store.dropped_until)
+        return self._newest((peer, offer) for peer, offer in sound if peer in members and after < offer.slot <= point)
 
     def _offers(self) -> list[tuple[ReplicaId, Offer]]:
         return [(peer, heard.offer) for peer, heard in self._heard.items() if self._lately(heard)]
@@ -390,6 +391,13 @@ class Transfer:
         rested = [(peer, offer) for peer, offer in offers if self._failed_at.get(peer, since) <= since]
         return max(rested, key=lambda one: (one[1].slot, one[0]), default=None)
 
+    async def _keep(self, partial: Partial, drops: int) -> None:
+        """Give it to the store. Raises Misbehaviour if it has escaped a drop since there had been so many `drops`."""
+        snapshot = await asyncio.to_thread(self.store.finish, partial)
+        if drops != self.store.drops and snapshot.index <= self.store.dropped_until:
+            self.store.drop(snapshot.index, snapshot.index)
+            raise Misbehaviour("what it holds may have been undone meanwhile")
+
     def _lend(self, source: ReplicaId, partial: Partial) -> None:
         self._borrowed = Borrowed(source, self.store.keep_apart(partial))
         if self._borrow_after is None:  # the drill did not wait for it
@@ -398,10 +406,14 @@ class Transfer:
     def _is_needed(self, offer: Offer) -> bool:
         return self._newest_slot() < self._needed <= offer.slot and offer.snapshot not in self.store.doubted
 
+    def _is_useful(self, offer: Offer) -> bool:
+        """Not if it may hold what was undone: its peer may not have read the note yet."""
+        return offer.index > self.store.dropped_until and (self._saves_time(offer) or self._allows_trimming(offer))
+
     def _allows_trimming(self, offer: Offer) -> bool:
-        """The log is cut only at a snapshot that a drill has tried, and this replica's own are of other slots."""
+        """The log is cut only at a snapshot that a drill has tried, which as a rule is not one of this replica's."""
         store, trusted = self.store, self.store.trusted
-        if store.proven == ALL_TRUSTED or not store.is_proven(offer.slot) or offer.version != self.version:
+        if store.proven == ALL_TRUSTED or not store.is_proven(offer.snapshot) or offer.version != self.version:
             return False
         here = max(trusted.slot if trusted else 0, self._ordering.base.slot)
         is_new = here < offer.slot <= self._ordering.status().point and offer.snapshot not in store.doubted

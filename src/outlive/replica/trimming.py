@@ -1,18 +1,17 @@
 """Trimming: how much of the log is no longer needed, and a warning where it can't be cut.
 
-A replica keeps the log after the older of its two newest snapshots, so that the newest may turn out damaged; that is
-one to two distances between checkpoints. Members that are heard hold it back to their own newest snapshot, so that a
-damaged record of theirs is still in somebody's log. Members that are not heard hold nothing back: those two distances
-are the bound up to which they may go on from the log; later they come back by a snapshot.
-
 The log is cut only at a snapshot that is here and is proven by a drill, and that one is kept. One that nobody has tried
 may be good for nothing, even if a later one was proven: its state may have been above the service's limit for a body.
+
+It is not cut at the newest, so that either may turn out damaged. That leaves one to about six distances between
+checkpoints, and without drills one to two. Members that are heard hold it back to their own newest snapshot, so that a
+damaged record of theirs is still in somebody's log. Others hold nothing back, and may have to come back by a snapshot.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 
 import structlog
 
@@ -24,13 +23,14 @@ from outlive.types import ReplicaId, Slot
 log = structlog.get_logger(room="replica")
 
 
-def trim_point(own: Sequence[Slot], live: Iterable[Slot], is_proven: Callable[[Slot], bool]) -> Slot:
+def trim_point(own: Sequence[Slot], live: Iterable[Slot], proven: Container[Slot]) -> Slot:
     """Return the slot up to which the log may go; 0 for nothing of it.
 
-    Args: the slots of the snapshots here, newest first, and of the newest one of every other member that is heard.
+    Args: the slots of the snapshots here, newest first; of the newest one of every other member that is heard; and of
+    those here that are proven.
     """
     bound = min((*own[1:2], *live), default=0)
-    return next((slot for slot in own[1:] if slot <= bound and is_proven(slot)), 0)
+    return next((slot for slot in own[1:] if slot <= bound and slot in proven), 0)
 
 
 class Trimmer:
@@ -69,7 +69,8 @@ class Trimmer:
             live = self._live()
             others = [live[member] for member in self._ordering.membership.members if member in live]
             own = [snapshot.slot for snapshot in self._store.held if snapshot.slot <= self._point()]
-            point = trim_point(own, others, self._store.is_proven)
+            proven = {snapshot.slot for snapshot in self._store.held if self._store.is_proven(snapshot.hash)}
+            point = trim_point(own, others, proven)
             if point > self._ordering.base.slot:
                 self._ordering.trim(self._ordering.base_at(point))
         self._warn()

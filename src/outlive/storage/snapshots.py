@@ -263,8 +263,8 @@ class SnapshotStore:
         """Newest first; replaced as a whole, so that it may be read without the lock."""
         self.proven = ALL_TRUSTED
         """The last slot from whose snapshot a drill, here or at a peer, has started a service. `Drill` starts at 0."""
-        self._proofs: tuple[Slot, ...] = ()
-        """That slot, and some such before it. Snapshots between them may still be too large to be put back."""
+        self._proofs: tuple[bytes, ...] = ()
+        """The manifest hashes of the last such snapshots. Only these are proven: any other may not be restorable."""
         self.on_trial: Slot = 0
         """The slot of the snapshot that the last drill here began with."""
         self.log_start: Callable[[], Slot] = lambda: 0
@@ -273,6 +273,8 @@ class SnapshotStore:
         """Manifest hashes of those that the service did not take back, or never came to serve with."""
         self.drops = 0
         """How often some were dropped. One that was being written meanwhile has escaped that."""
+        self.dropped_until: Index = 0
+        """The highest index that a drop has named. A peer's snapshot up to there may hold what was undone."""
         self._pins: dict[bytes, float] = {}
         """Manifest hash -> when a peer last asked for it."""
         self._numbers = itertools.count()
@@ -291,18 +293,18 @@ class SnapshotStore:
 
     @property
     def proven_index(self) -> Index:
-        """Of the newest snapshot here that is no later than a proven one; 0 if there is none, as after a restart."""
-        return next((snapshot.index for snapshot in self.held if snapshot.slot <= self.proven), 0)
+        """Of the newest snapshot here that is known to be proven; 0 if there is none, as after a restart."""
+        return next((snapshot.index for snapshot in self.held if self.is_proven(snapshot.hash)), 0)
 
     @property
     def trusted(self) -> Snapshot | None:
-        """The newest that is proven. The one where the log starts was, though a restart has forgotten that."""
+        """The newest that is proven. A restart forgets that, and leaves the one where the log starts as the best."""
         start = self.log_start()
-        return next((one for one in self.held if self.is_proven(one.slot) or one.slot == start), None)
+        return next((one for one in self.held if self.is_proven(one.hash) or one.slot == start), None)
 
-    def is_proven(self, slot: Slot) -> bool:
-        """Say whether a drill has started a service from the snapshot of just this slot, or there are no drills."""
-        return self.proven == ALL_TRUSTED or slot in self._proofs
+    def is_proven(self, hash_: bytes) -> bool:
+        """Say whether a drill has started a service from the snapshot with that hash, or there are no drills."""
+        return self.proven == ALL_TRUSTED or hash_ in self._proofs
 
     def newest_sound(self) -> Snapshot | None:
         """Return the newest snapshot after all of it was verified; damaged ones are put aside."""
@@ -350,11 +352,12 @@ class SnapshotStore:
 
     # --- what is known of them ---------------------------------------------------------------------------------------
 
-    def prove(self, slot: Slot) -> None:
-        """Learn that a drill has started a service from the snapshot of a slot, here or at a peer."""
+    def prove(self, slot: Slot, hash_: bytes = b"") -> None:
+        """Learn that a drill has started a service from a snapshot of a slot; from which one, if the teller has it."""
         with self._lock:
-            if slot > self.proven:
-                self.proven, self._proofs = slot, (slot, *self._proofs[:_PROOFS_KEPT])
+            self.proven = max(self.proven, slot)
+            if hash_ and hash_ not in self._proofs:
+                self._proofs = (hash_, *self._proofs[:_PROOFS_KEPT])
 
     def doubt(self, snapshot: Snapshot) -> None:
         """Use this one no more, as long as there is another way to the present state."""
@@ -448,7 +451,7 @@ class SnapshotStore:
     def drop(self, first: Index, last: Index) -> None:
         """Never use the snapshots from `first` to `last` again: what they hold was undone, or differs among copies."""
         self.drops += 1
-        self._proofs = ()  # or one of these would be fetched again, from a peer that has not dropped it yet
+        self.dropped_until = max(self.dropped_until, last)
         for snapshot in self._held:
             if first <= snapshot.index <= last:
                 self.quarantine(snapshot, "what it holds is not the same everywhere, or undone")
@@ -458,10 +461,11 @@ class SnapshotStore:
         self._pins = {one: at for one, at in self._pins.items() if now - at < limits.SNAPSHOT_PIN_SECONDS}
         older = self._held[limits.SNAPSHOTS_KEPT :]
         pinned = [one for one in older if one.hash in self._pins][: limits.SNAPSHOTS_PINNED_MAX]
-        proven = [one for one in self.held if self.is_proven(one.slot)][:1]
+        proven = [one for one in self.held if self.is_proven(one.hash)][:1]
         start = self.log_start()
         on_trial = [one for one in self.held if one.slot == self.on_trial > max(self.proven, start)]
-        first = [one for one in self._held if one.slot >= start > 0][-1:]
+        first_slot = min((one.slot for one in self._held if one.slot >= start > 0), default=None)
+        first = [one for one in self._held if one.slot == first_slot]  # an own one may share it with the proven one
         needless = {one.hash for one in older} - {one.hash for one in (*pinned, *proven, *on_trial, *first)}
         for one in older:
             if one.hash in needless:
