@@ -153,6 +153,7 @@ async def test_what_still_ends_the_service_is_set_aside_again_and_what_is_mended
     assert (status, refusal["code"]) == (502, "set_aside")
     (second,) = (row["index"] for row in await desk.rows())
     assert second > first
+    assert f"it is letter {second} now" in refusal["hint"]
 
     desk.mended = True
     await until(lambda: desk.copy.recovery.ready)

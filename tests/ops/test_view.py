@@ -10,7 +10,9 @@ import pytest
 from rich.console import Console
 
 from outlive.ops import view
+from outlive.ops.cross_check import unchecked
 from outlive.ops.rundir import RunInfo
+from outlive.replica.stand_in import DrillReport
 
 READY = {
     "name": "r1",
@@ -225,3 +227,10 @@ def test_an_answered_command_that_ends_the_service_later_is_not_called_undecided
     assert alone.startswith("r2 can't go on: the service ends soon after command 5, which was answered; mend")
     assert "is in the state of r1;" in view.troubles([stuck, READY | {"applied": 5}])[0]
     assert view.troubles([stuck | {"had_failed": True}])[0].endswith("or `outlive deadletter drop 5`")
+
+
+def test_status_repeats_that_the_cross_check_came_to_no_result() -> None:
+    why = unchecked(DrillReport("unclear", "that takes more than 30 s"))
+    assert view.doubts([READY | {"unchecked": why}] * 3) == [why]
+    assert "check its data" in why
+    assert view.doubts([READY | {"unchecked": unchecked(DrillReport("passed"))}]) == []

@@ -88,7 +88,7 @@ GIVES_UP = """
 import os, socket, time
 with socket.create_server(("127.0.0.1", int(os.environ["PORT"]))) as server:
     server.accept()
-time.sleep(0.1)
+time.sleep(0.6)
 raise SystemExit(3)
 """
 FORKS = """

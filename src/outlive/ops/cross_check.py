@@ -62,8 +62,18 @@ def check_snapshots(
         what = f"the last snapshot could not be checked, and a deploy keeps nothing else: {report.why}"
         raise IdentityRefused(f"{what} - {replica.directory / JOB}.log", CRASHED_HINT)
     elif report.result != "passed":
-        note(f"warning: the version that ran last could not be checked against the log: {report.why}")
+        note(f"warning: {unchecked(report)}")
     return report
+
+
+def unchecked(report: DrillReport | None) -> str:
+    """Say what is at stake if the check came to no result; nothing if it came to one."""
+    if report is None or report.difference is not None or report.result in ("passed", "not_restored"):
+        return ""
+    return (
+        f"the version that ran last could not be checked against the log: {report.why}"
+        " - what its export forgets is gone from this run, so check its data, and its id counters, before you write"
+    )
 
 
 def _with_exceptions_of(run: RunConfig, last: SidecarConfig) -> SidecarConfig:

@@ -14,6 +14,7 @@ loopback one for another host too: a page may have had its own name lead here (D
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 from collections.abc import Callable, Coroutine
 from datetime import UTC, datetime
@@ -167,7 +168,8 @@ class DeadLetters:
             return reply.outcome  # it was one of many, which have no letters of their own
         dropped = await self._order(Resume(kept.index), self._still_kept(kept.index))
         if set_aside:
-            return reply.outcome  # there is another letter in place of this one
+            told, hint = json.loads(reply.outcome.body), f"it is letter {reply.index} now; mend the service first"
+            return problem(reply.outcome.status, told["code"], told["title"], hint)
         status, head, body = reply.outcome.status, reply.outcome.head.decode("latin-1"), reply.outcome.body
         return _json({"index": reply.index, "status": status, "head": head, "body": body, "dropped": dropped})
 

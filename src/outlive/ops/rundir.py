@@ -261,7 +261,7 @@ class RunDirectory:
         if cluster.versions[:1] == [version]:
             return cluster
         if way_back := self._way_back(cluster, version):
-            self.warnings.append(f"a later version has served, so check that it lost nothing; {way_back}")
+            self.warnings.append(f"another version has run since, so check that it lost nothing; {way_back}")
         if cluster.versions and not keep_log:
             change = cluster.versions[0].change_to(version)
             self._refuse_if_lacking(cluster, change, ignored, way_back)

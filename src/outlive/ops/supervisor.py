@@ -31,7 +31,7 @@ from outlive.ops import client, layout, ports
 from outlive.ops.changes import Changes
 from outlive.ops.child import FINAL_CODES, Child
 from outlive.ops.control import Control
-from outlive.ops.cross_check import check_snapshots
+from outlive.ops.cross_check import check_snapshots, unchecked
 from outlive.ops.layout import files_directory, refuse_missing_program
 from outlive.ops.mounts import HOME, OWN, may_mount
 from outlive.ops.ports import HOST, PortPlan, ReplicaPorts
@@ -82,6 +82,8 @@ class Supervisor:
         self._run, self._directory, self._display = run, directory, display
         self._differed: dict[str, str] = {}
         """By name, the copies that had parted when this run began, and where."""
+        self._unchecked = ""
+        """The warning for a cross-check that came to no result."""
         self._cluster = self._admit(cluster, version, keep_log=keep_log)
         replace_project(directory.project, draft, map(directory.replica, directory.replica_names()))
         self._shared_port = ports.reserve(plan.front)
@@ -141,6 +143,7 @@ class Supervisor:
         """
         replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
         report = check_snapshots(replicas, last, self._run, self._display.note, drops_log=drops_log)
+        self._unchecked = unchecked(report)
         if report is None or report.result != "not_restored":
             return cluster
         may_be_mended = cluster.versions != [version] or cluster.restore_settings != _restore_settings(self._run)
@@ -275,6 +278,7 @@ class Supervisor:
             "sidecar_pid": child.pid,
             "starts": child.restarts + 1,
             "differed": self._differed.get(name, ""),
+            "unchecked": self._unchecked,
         }
         if child.state != "running":
             row |= {"state": child.state, "role": None, "app_pid": None, "lost_directory": child.lost_directory}

@@ -176,6 +176,7 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     lines = [_may_lack(why, rows) for why in lacks]
     if differed := "; ".join(f"{row['name']} differs {row['differed']}" for row in rows if row.get("differed")):
         lines.append(f"the copies had parted when this run began: {differed} - {PARTED_HINT}")
+    lines += dict.fromkeys(filter(None, (row.get("unchecked") for row in rows)))
     failing = dict.fromkeys(filter(None, (row.get("may_be_lost") for row in rows)))
     lines += [
         f"a write may be lost, if it had succeeded just before the replicas went down: {what}" for what in failing

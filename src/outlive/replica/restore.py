@@ -61,6 +61,10 @@ class RestoreFailed(Exception):
     """Nothing is known of the service any more: it has to be replaced by a fresh one."""
 
 
+class PassedOver(RestoreFailed):
+    """Another version's snapshot does not suit this one, which is not at fault. An earlier start is tried."""
+
+
 class Restorer:
     """Brings snapshots of `store` into a service by `driver`.
 
@@ -164,11 +168,11 @@ class Restorer:
         if doubt is not None and (doubt.certain or self._can_start_before(snapshot, lacking=doubt.lacking)):
             if doubt.lacking and taken_by != self.version:  # no failure of this version, which may have mended that
                 self._pass_over(snapshot)
-                raise RestoreFailed(f"{OLD_VERSION_LACKS}: {doubt.why}")
+                raise PassedOver(f"{OLD_VERSION_LACKS}: {doubt.why}")
             if taken_by != self.version and any(one.manifest.version == self.version for one in self._before(snapshot)):
                 self._pass_over(snapshot)
                 self.rolled_back = True
-                raise RestoreFailed(f"{ROLLED_BACK}: {doubt.why}")
+                raise PassedOver(f"{ROLLED_BACK}: {doubt.why}")
             self._give_up(snapshot, doubt.why)
             raise RestoreFailed(doubt.why)
         skips_a_version = taken_by != self.version and self._failed_versions - {self.version, taken_by}

@@ -51,10 +51,13 @@ UNWATCHED = "a process that may be a worker came after the service was up, and i
 START_WORKER = "if it holds state in memory, give --ready a path that only the worker answers"
 TELL_PORT = "have it read HOST and PORT, or give it {port} in its command"
 STRANGER = "somebody else listens on its port"
+CLOSED = "it has closed its port again"
 SHARED_PORT = "somebody else listens on a port of the service, and may have got some of its requests"
 OWN_PORTS = "end that process; if it is another copy, give each its own ports"
 BACKEND_SECONDS_MAX = 10.0
 """How long a start waits for busy processes to listen. Some never do."""
+GIVE_UP_SECONDS = 2.0
+"""A service that has closed its port during its start gets so long to end, for its exit code says more."""
 EXIT_SECONDS_MAX = 10.0
 """A service that drops a call, and then neither reacts nor ends for so long, is taken to live."""
 Prepare = Callable[[], Awaitable[None]]
@@ -169,8 +172,8 @@ class ChildService:
             may_be_loading = self._by_requests and not lacking and not self._ready
             places = await (self._listening_once_loaded() if may_be_loading else self._listening())
             if not lacking and not self._at_our_port(places):
-                lacking = STRANGER
-                await self._reap()
+                lacking = CLOSED if await listens(self._host, self._port) is False else STRANGER
+                await self._reap(GIVE_UP_SECONDS if lacking == CLOSED else limits.SERVICE_EXIT_GRACE_SECONDS)
             if not lacking:
                 await self._watch(places)
                 return
@@ -210,11 +213,11 @@ class ChildService:
             self.several_workers = True
             log.warning("the service has several workers", hint=ONE_WORKER)
 
-    async def _reap(self) -> None:
+    async def _reap(self, seconds: float) -> None:
         """Wait for the end of a process that is just ending: some listen first, and then find that they can't serve."""
         assert self._process is not None
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(limits.SERVICE_EXIT_GRACE_SECONDS):
+            async with asyncio.timeout(seconds):
                 await self._process.wait()
 
     async def _listening(self) -> Listeners:
@@ -445,6 +448,8 @@ class ChildService:
         if elsewhere:
             why = f"it listens at {elsewhere}, not at {join_address(self._host, self._port)}"
             return why, TELL_PORT
+        if lacking == CLOSED:
+            return lacking, "its last lines may say why"
         if lacking == STRANGER:
             return lacking, "end that process; the service has to listen itself, not one that it starts elsewhere"
         return f"{lacking}, {self._start_seconds:g} s after its start", "see what it waits for, or raise start_seconds"

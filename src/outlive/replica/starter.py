@@ -19,7 +19,7 @@ from outlive.errors import Misbehaviour, Misuse
 from outlive.ordering import Ordering
 from outlive.replica.apply import Applier
 from outlive.replica.notes import Cause
-from outlive.replica.restore import RestoreFailed, Restorer
+from outlive.replica.restore import PassedOver, RestoreFailed, Restorer
 from outlive.replica.service import Service
 from outlive.replica.upstream import Answer, CallFailed, Fate, Upstream
 from outlive.replica.wrong_mark import HALF_BUILT
@@ -99,7 +99,10 @@ class Starter:
         try:
             return await self._position()
         except RestoreFailed as error:
-            log.error("service can't be restored", why=str(error))
+            if isinstance(error, PassedOver):
+                log.info("snapshot passed over", why=str(error))
+            else:
+                log.error("service can't be restored", why=str(error))
             await self._service.end()
             return False
         finally:
