@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from pathlib import Path
 
 import pytest
+from tests.replica import copies
 from tests.replica.alone import Copy
 from tests.replica.parts import (
     Answer,
@@ -73,6 +75,31 @@ async def test_a_command_that_ends_a_contract_service_is_set_aside(contract: Cop
     await contract.ready(3)
     assert [(letter.index, letter.cause) for letter in contract.applier.sessions.letters.values()] == [(2, "ended")]
     assert contract.process.restarts == 2
+
+
+async def test_a_fatal_command_is_reported_also_if_the_service_tells_less_than_its_snapshot(tmp_path: Path) -> None:
+    """It stores no index for a 503, and none for a note. So each start is a restore."""
+    copy = copies.Copy(1, tmp_path, copies.Mesh(), mode="contract", depth=1)
+
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"11":
+            asyncio.get_running_loop().create_task(copy.process.kill())
+        elif request.line.startswith("GET /last-index"):
+            writer.write(http(b'{"index": 9}' if copy.applier.applied else b'{"index": 0}'))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer = respond
+    copy.run()
+    try:
+        copy.deliver(*range(1, 11))
+        await copy.has_snapshot(10)
+        copy.ordering.trim(copy.ordering.base_at(10))
+        copy.deliver(11, 12)
+        await until(lambda: copy.majority.rulings.never_answers(copy.me, 11))
+    finally:
+        await copy.close()
+    assert copy.keeper.puts, "it was restored, and did not go on from its own state"
 
 
 @pytest.mark.parametrize("mode", ["volatile", "contract"])

@@ -118,6 +118,7 @@ class Starter:
             last = await self.told_index()
             if last >= self.began_with and not self._majority.agreement.has_unagreed_until(self.began_with):
                 return await self._go_on(last, snapshot)
+            self._suspect_interrupted(self.began_with)  # or a command that ends it would be sent for ever
         await self._rebuild(snapshot)
         return True
 
