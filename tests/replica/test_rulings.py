@@ -89,6 +89,22 @@ async def test_what_was_set_aside_is_no_news_at_the_next_start(three: Three) -> 
     assert [line for line in logs if line["event"] == "command is set aside"] == told
 
 
+@pytest.mark.parametrize(("before", "is_undone"), [("alone", True), ("dropped", True), ("operator", False)])
+async def test_a_snapshot_with_another_letter_of_a_command_is_dropped_when_that_is_set_aside(
+    three: Three, before: str, *, is_undone: bool
+) -> None:
+    """Only one that was taken after the command was set aside is without its effect."""
+    sessions, dropped = SessionTable(), list[Index]()
+    sessions.keep(letter(1, command(1), "operator" if before == "operator" else "alone"))
+    if before == "dropped":
+        sessions.drop(1, for_good=True)
+    view = three.start(ONE, 3, sessions)
+    view.rulings.on_snapshots_invalid = lambda first, last: dropped.append(first)
+    three.views[TWO].rulings.tell(SetAside(1, has_retrial=True))
+    await until(lambda: view.ahead.known == 4)
+    assert dropped == ([1] if is_undone else [])
+
+
 async def test_a_command_that_was_there_when_somebody_killed_the_services_is_executed(three: Three) -> None:
     for view in three.views.values():
         view.rulings.failed(1, "ended")

@@ -97,6 +97,7 @@ async def test_a_fatal_command_is_reported_also_if_the_service_tells_less_than_i
         copy.ordering.trim(copy.ordering.base_at(10))
         copy.deliver(11, 12)
         await until(lambda: copy.majority.rulings.never_answers(copy.me, 11))
+        await until(lambda: copy.recovery.state == "replaying")
     finally:
         await copy.close()
     assert copy.keeper.puts, "it was restored, and did not go on from its own state"

@@ -31,7 +31,7 @@ _LATENCY_BUCKETS = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5
 GAUGES = {
     "applied": ("outlive_log_applied_index", "Index of the last command applied by this replica"),
     "chosen": ("outlive_log_chosen_slot", "Last slot of the contiguous chosen prefix known here"),
-    "log_kept": ("outlive_log_kept", "Whether the log can't be trimmed, for a restore drill here ended badly"),
+    "log_kept": ("outlive_log_kept", "Whether a restore or its drill ended badly here, so the log may grow"),
     "parted": ("outlive_parted_copies", "Copies of peers that gave other answers than this one"),
     "dead_letters": ("outlive_dead_letters", "Requests that were set aside, or wait for an operator to decide"),
     "lag": ("outlive_apply_lag_commands", "Commands ordered and not yet applied here"),

@@ -58,7 +58,7 @@ class AnswerDigest:
     Equal texts have to stay equal: a client may name any copy's directory. Addresses count, for a service that stores
     its own is not the same everywhere.
 
-    Of refusals and failures only the status counts: what explains them names times, addresses in memory, or any one of
+    Of failures only the status counts: what explains them names times, addresses in memory, or any one of
     several things that are wrong.
     """
 

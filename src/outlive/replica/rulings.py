@@ -81,7 +81,7 @@ class _Since(NamedTuple):
 
 
 class _Before(NamedTuple):
-    """What the notes before the place that the log is read from have led to, as a snapshot has it."""
+    """What earlier notes have led to, as the snapshot has it that the service was last started from."""
 
     letters: dict[Index, Letter]
     dealt_with: frozenset[Index]
@@ -371,7 +371,9 @@ class Rulings:
             201         UNKNOWN          that matches, and `agreed` stays; the note's retrial compares the copies
             500         500              that can't match, so `Agreement.record` cuts the ledger, and `agreed` is 6
         """
-        if self.of(index) is None and index not in {*self._before.letters, *self._before.dealt_with}:
+        # A note may be repeated. A letter of cause "alone", or one that was dropped, does not show that it is.
+        earlier = self._before.letters.get(index)
+        if self.of(index) is None and (earlier is None or earlier.cause == "alone"):
             self.on_snapshots_invalid(index, at - 1)  # if it was answered, snapshots since then hold it
             if index <= self._ahead.trimmed:
                 log.error("a command can't be undone here: the log begins after it", index=index, hint=REPLACE)

@@ -3,7 +3,7 @@
 The log is cut only at a snapshot that is here and is proven by a drill, and that one is kept. One that nobody has tried
 may be good for nothing, even if a later one was proven: its state may have been above the service's limit for a body.
 
-It is not cut at the newest, so that either may turn out damaged. That leaves one to about six distances between
+Another must be here that is no older, in case either is damaged. That leaves one to about six distances between
 checkpoints, and without drills one to two. Members that are heard hold it back to their own newest snapshot, so that a
 damaged record of theirs is still in somebody's log. Others hold nothing back, and may have to come back by a snapshot.
 """

@@ -357,7 +357,7 @@ class SnapshotStore:
         with self._lock:
             self.proven = max(self.proven, slot)
             if hash_ and hash_ not in self._proofs:
-                self._proofs = (hash_, *self._proofs[:_PROOFS_KEPT])
+                self._proofs = (hash_, *self._proofs)[:_PROOFS_KEPT]
 
     def doubt(self, snapshot: Snapshot) -> None:
         """Use this one no more, as long as there is another way to the present state."""
