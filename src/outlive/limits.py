@@ -234,7 +234,7 @@ ANSWERED_CALL_FACTOR = 10
 """A call gets so many times as long once another copy has answered its command: it is known to end then."""
 
 SERVICE_CALL_SECONDS_MAX = 30.0
-"""Time for a call that stays off the log; that one is only given up."""
+"""Time for a call that stays off the log. It is given up then; a `contract` service is also restarted after a read."""
 
 EVENTS_SECONDS_MAX = 1.0
 """An answer of server-sent events that goes on for longer is taken for one without an end."""

@@ -16,7 +16,7 @@ from tests.replica.parts import Request, TinyService, free_address, hang, http, 
 
 from outlive import limits
 from outlive.addresses import split_address
-from outlive.replica.heartbeat import Heartbeat, gives_sign, lack, listens, missing_sign
+from outlive.replica.heartbeat import Heartbeat, cut, gives_sign, lack, listens, missing_sign
 
 APP = """
 async def asgi(scope, receive, send):
@@ -155,6 +155,27 @@ async def test_who_has_a_call_under_way_need_not_answer(service: TinyService, mo
         assert (heartbeat.silent, len(service.got)) == (False, 1)
         idle = True
         await until(lambda: heartbeat.silent)
+
+
+async def test_a_service_that_was_never_idle_can_hang_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Reads have kept it busy since its start, so no sign was ever due."""
+    monkeypatch.setattr(limits, "SERVICE_BEAT_SECONDS", 0.01)
+    monkeypatch.setattr(limits, "SERVICE_SIGN_SECONDS_MAX", 0.2)
+    hangs, taken = False, list[asyncio.StreamWriter]()
+
+    def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        taken.append(writer)
+        if not hangs:
+            writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        async with beating(Heartbeat(address, "", lambda: hangs, never)) as heartbeat:
+            await until(lambda: taken)
+            hangs = True
+            await until(lambda: heartbeat.silent)
+    for writer in taken:
+        await cut(writer)
 
 
 async def test_only_who_ever_gave_a_sign_is_missed(monkeypatch: pytest.MonkeyPatch) -> None:

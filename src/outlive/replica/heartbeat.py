@@ -6,7 +6,8 @@ GET of that is answered with 2xx. From then on any status is a sign of life.
 
 Any other service is told on a new connection that nothing more will come, and closes it if it lives. That is no
 request, so it changes nothing and stands in no access log. A service that never closes it (one on hypercorn) can't be
-judged like that, and is not suspected.
+judged like that, and is not suspected. Nor is any while it has a write, a passed call or a checkpoint, since some serve
+one connection at a time. A write that waits shows a hang by itself: see `recovery`.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ LOOK_SECONDS = 0.02
 """Pause between looks whether a starting service listens."""
 ASK_SECONDS = 0.2
 """Pause between questions whether it is ready, each of which may stand in its log."""
+EARLY_TRIES = 3
+"""So often a new service is asked for its first sign though none is due. Else a busy one would never be missed."""
 
 
 async def listens(host: str, port: int) -> bool | None:
@@ -168,6 +171,7 @@ class Heartbeat:
         """Another service is there."""
         self._gave_one = bool(self._ready)
         """What never gave a sign may be silent by nature: some servers keep half-closed connections."""
+        self._early_tries = EARLY_TRIES
         self._missed = 0
         """How many signs were missed in a row."""
         self._missed_since = self._loop.time()
@@ -187,7 +191,7 @@ class Heartbeat:
         """Ask for ever; ends by being cancelled."""
         while True:
             await asyncio.sleep(limits.SERVICE_BEAT_SECONDS)
-            if self._due() or self.silent:
+            if self._due() or self.silent or (self._early_tries and not self._gave_one):
                 await self._ask()
 
     async def _ask(self) -> None:
@@ -199,7 +203,9 @@ class Heartbeat:
             self._missed = 0
         elif gives_one:
             self._gave_one, self._missed = True, 0
-        elif self._gave_one and (self._due() or self.silent):
+        elif not self._gave_one:
+            self._early_tries = max(0, self._early_tries - 1)
+        elif self._due() or self.silent:
             if not self._missed or self._heard_at() > self._missed_since:
                 self._missed, self._missed_since = 0, asked_at
             self._missed += 1

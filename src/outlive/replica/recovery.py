@@ -205,7 +205,7 @@ class Recovery:
         failing = asyncio.create_task(self._unbearable_failure(began_at))
         differing = asyncio.create_task(self._troubles.get())
         overtaken = asyncio.create_task(self.starter.overtaken.wait())
-        hanging = asyncio.create_task(self._hang())
+        hanging = asyncio.create_task(self._wait_hung())
         watching = asyncio.create_task(self._inquest.watch())
         refusing = asyncio.create_task(self._refuse_short_log())
         tasks = (catching_up, dying, failing, differing, overtaken, hanging, watching, refusing)
@@ -275,7 +275,7 @@ class Recovery:
         at all copies does not count.
         """
         target = await self._barrier()
-        while self._applier.point < target or self._behind > limits.LAG_MAX // 2 or self._hangs():
+        while self._applier.point < target or self._behind > limits.LAG_MAX // 2 or self._is_stalled():
             self._bound_forgotten(target)
             await asyncio.sleep(limits.TICK_SECONDS)
         self._bound_forgotten(target)
@@ -289,7 +289,7 @@ class Recovery:
         """Return once this copy is too far behind, hangs, or was asleep."""
         agreement, now = self._majority.agreement, self._loop.time()
         level, level_at = agreement.agreed, now
-        while self.ready and self._behind <= limits.LAG_MAX and not self._hangs():
+        while self.ready and self._behind <= limits.LAG_MAX and not self._is_stalled():
             now = self._awake_at = self._loop.time()
             if self._applier.applied >= level:
                 level, level_at = agreement.agreed, now
@@ -297,7 +297,7 @@ class Recovery:
                 return
             await asyncio.sleep(limits.SWEEP_SECONDS)
 
-    async def _hang(self) -> None:
+    async def _wait_hung(self) -> None:
         """Return once the service has to be started anew. Not while it has a read, which may just take long."""
         while self.heartbeat is None or not self.heartbeat.hung or self._pool.busy:
             await asyncio.sleep(limits.SWEEP_SECONDS)
@@ -332,7 +332,7 @@ class Recovery:
         if agreement.forgotten_until is None and self._ordering.status().point >= target:
             agreement.bound_forgotten(self._ordering.base_at(target).index)
 
-    def _hangs(self) -> bool:
+    def _is_stalled(self) -> bool:
         """Say whether it is silent, or busy with a command for longer than is usual, while a peer has answered that."""
         if self.heartbeat is not None and self.heartbeat.silent:
             return True

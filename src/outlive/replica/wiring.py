@@ -222,7 +222,7 @@ class Copy:
     def _sign_is_due(self) -> bool:
         """Say whether the service is idle, or keeps a read waiting: nothing else would show that it hangs.
 
-        Otherwise it need not answer, since some serve one connection after the other.
+        Never while it has a write, a passed call or a checkpoint, since some serve one connection after the other.
         """
         captured = self.checkpoints is not None and self.checkpoints.under_way
         if not self.recovery.ready or captured or self.lane.connected or self.passes.connected:
