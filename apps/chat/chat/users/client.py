@@ -92,5 +92,8 @@ def _refusal(method: str, response: httpx2.Response) -> Refused:
         log.error("the users service can't serve us", method=method, status=response.status_code)
         return _interrupted(method)
     told = response.json()
+    if response.status_code >= 500 and told["code"] not in ("unavailable", "outcome_unknown"):
+        # A front door before the service has codes of its own, which our clients would take for a final refusal.
+        return Unavailable(USERS) if response.status_code == 503 else _interrupted(method)
     later = {name: value for name, value in response.headers.items() if name.lower() == "retry-after"}
     return Refused(response.status_code, told["code"], told["title"], told.get("hint", ""), later)
