@@ -26,9 +26,9 @@ def questions(cluster: Cluster) -> list[list[str]]:
 def test_it_is_copied_truly_or_refused_by_name(services: Services) -> None:
     project = services.project()
     tutorial(project)
-    polls = services.start(
-        (sys.executable, "manage.py", "runserver", "{port}"), "--request-seconds", "50", project=project
-    )
+    # A login hashes the password a million times, at three copies at once. On two busy cores that takes over 5 s.
+    patience = ("--call-seconds", "30", "--request-seconds", "50")
+    polls = services.start((sys.executable, "manage.py", "runserver", "{port}"), *patience, project=project)
     browser = Browser(polls.urls()[0])
     assert browser.open("/admin/").status == 200
     answer = browser.open("/admin/login/?next=/admin/", ADMIN)
