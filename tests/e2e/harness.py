@@ -332,7 +332,7 @@ class Clusters:
         command = COMMANDS[command] if isinstance(command, str) else command
         cluster = Cluster(command, self.directory / directory, *options, project=project)
         self.started.append(cluster)
-        cluster.wait_ready(READY_SECONDS_MAX + cross_check.SECONDS_MAX)  # a restart checks its snapshot first
+        cluster.wait_ready(READY_SECONDS_MAX + 2 * cross_check.SECONDS_MAX)  # a restart checks its snapshot first
         return cluster
 
     def stop(self) -> None:

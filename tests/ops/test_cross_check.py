@@ -13,7 +13,8 @@ from tests.replica.parts import batch_of, command
 from tests.storage.made import made
 from tests.storage.spoiling import BALLOT
 
-from outlive.config import RouteConfig, RunConfig, SnapshotConfig, route_policy
+from outlive import limits
+from outlive.config import RouteConfig, RunConfig, SnapshotConfig, load_sidecar, route_policy
 from outlive.consensus.core import Persist
 from outlive.errors import IdentityRefused
 from outlive.intercept.policy import Mode
@@ -105,13 +106,38 @@ def test_a_log_without_a_snapshot_to_start_from_is_told_of_if_it_has_writes(
     assert ["no longer in the log" in note for note in notes_on(replica)] == [True] * warnings
 
 
-def test_a_check_that_takes_too_long_is_given_up_with_a_warning(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    ("cut_at", "drops_log", "waits"),
+    [("", False, True), ("zero", False, True), ("one", True, True), ("one", False, False)],
+)
+def test_a_slow_check_is_given_up_early_only_at_a_restart_of_a_version_that_has_passed_a_drill(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cut_at: str, drops_log: bool, waits: bool
 ) -> None:
     monkeypatch.setattr(cross_check, "SECONDS_MAX", 0.01)
-    (note,) = notes_on(replica := left(tmp_path))
-    assert "could not be checked against the log: that takes more than" in note
+    monkeypatch.setattr(cross_check, "UNTRIED_SECONDS_MAX", 0.1)
+    replica, notes = left(tmp_path), list[str]()
+    if cut_at:
+        cluster = replica.identity.cluster
+        made(SnapshotStore(replica.directory / "snapshots", cluster), 1, b"[]", cluster=cluster, version=cut_at)
+        with closing(LmdbStore(*replica)) as store:
+            store.commit([Persist(1, BALLOT, (), 2, None, Base(1, 1, BALLOT))])
+    cross_check.check_snapshots([replica], "one", RunConfig(), notes.append, drops_log=drops_log)
+    assert notes[1].startswith("still checking") == waits
+    assert f"could not be checked against the log: that takes more than {0.1 if waits else 0.01} s" in notes[-1]
     assert not replica.misread("one", ()).found
+
+
+def test_a_version_that_no_longer_comes_up_is_not_waited_for_longer_than_a_start_may_take(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SERVICE_START_SECONDS_MAX", 0.5)
+    replica = left(tmp_path)
+    file = replica.directory.with_name("sidecar.toml")
+    last = load_sidecar(file)
+    app = msgspec.structs.replace(last.app, command=["sleep", "600"], start_seconds=0.5)
+    file.write_text(dump(msgspec.structs.replace(last, app=app)))
+    (note,) = notes_on(replica)
+    assert "a second copy of the service does not come up" in note
 
 
 @pytest.mark.parametrize("crash", ["exit 1", "kill -9 $$"])

@@ -49,8 +49,8 @@ from outlive.ops.rundir import RunDirectory
 from outlive.ops.sim_commands import sim
 from outlive.strict_toml import Sourced
 
-RUN_START_SECONDS_MAX = 60.0
-"""How long `stop` waits for a run that is starting: twice what its cross-check may take."""
+RUN_START_SECONDS_MAX = 330.0
+"""How long `stop` waits for a run that is starting: a little more than its cross-check may take."""
 
 Consensus = Annotated[
     Literal["paxos", "raft"] | None, setting("consensus", "Consensus protocol.", "Cluster", "--consensus")

@@ -24,7 +24,13 @@ from outlive.replica.stand_in import DrillReport
 
 JOB: drill.Job = "cross-check"
 SECONDS_MAX = 30.0
-"""The start of a run waits so long for the check, and then goes on with a warning."""
+"""So long a restart waits for the check if a drill has tried the same export. Then it goes on with a warning."""
+UNTRIED_SECONDS_MAX = 300.0
+"""The same for a deploy, or if no drill has. A service that starts slowly would otherwise never be checked."""
+STILL_CHECKING = (
+    "still checking, for up to {:g} s in all: what the export forgets would be lost"
+    " - to go on without the check, press Ctrl-C and set snapshot.drill = false for one run"
+)
 CRASHED_HINT = "try again; to deploy without the check, set snapshot.drill = false for one run"
 
 
@@ -45,9 +51,8 @@ def check_snapshots(
         if (config := _last_config(replica, version)) is None:
             return None
         note("checking the last snapshot against the log")
-        report = asyncio.run(_perform(replica, _with_exceptions_of(run, config)))
-    except TimeoutError:
-        report = DrillReport("unclear", f"that takes more than {SECONDS_MAX:.0f} s")
+        seconds = SECONDS_MAX if not drops_log and _has_passed_drill(replica, version) else UNTRIED_SECONDS_MAX
+        report = asyncio.run(_perform(replica, _with_exceptions_of(run, config), seconds, note))
     except ChildProcessError as error:
         report = DrillReport("failed", str(error))
     except (OutliveError, OSError) as error:
@@ -61,8 +66,8 @@ def check_snapshots(
     elif report.result == "failed" and drops_log:
         what = f"the last snapshot could not be checked, and a deploy keeps nothing else: {report.why}"
         raise IdentityRefused(f"{what} - {replica.directory / JOB}.log", CRASHED_HINT)
-    elif report.result != "passed":
-        note(f"warning: {unchecked(report)}")
+    elif warning := unchecked(report):
+        note(f"warning: {warning}")
     return report
 
 
@@ -74,6 +79,12 @@ def unchecked(report: DrillReport | None) -> str:
         f"the version that ran last could not be checked against the log: {report.why}"
         " - what its export forgets is gone from this run, so check its data, and its id counters, before you write"
     )
+
+
+def _has_passed_drill(replica: Stopped, version: str) -> bool:
+    """A log is cut only at a snapshot that a drill has tried, or at the old version's by a deploy."""
+    start = replica.log_start()
+    return any(one.slot == start and one.manifest.version == version for one in replica.held())
 
 
 def _with_exceptions_of(run: RunConfig, last: SidecarConfig) -> SidecarConfig:
@@ -99,14 +110,18 @@ def _last_config(replica: Stopped, version: str) -> SidecarConfig | None:
     return config
 
 
-async def _perform(replica: Stopped, config: SidecarConfig) -> DrillReport:
+async def _perform(replica: Stopped, config: SidecarConfig, seconds: float, note: Callable[[str], None]) -> DrillReport:
     home = replica.directory / JOB
+    if seconds > SECONDS_MAX:
+        asyncio.get_running_loop().call_later(SECONDS_MAX, note, STILL_CHECKING.format(seconds))
     try:
         remove_tree(home)
         (home / WORK).mkdir(parents=True)
         for snapshot in replica.held():
             os.link(snapshot.path, home / WORK / snapshot.path.name)
-        async with asyncio.timeout(SECONDS_MAX):
+        async with asyncio.timeout(seconds):
             return await drill.perform(config, home, JOB)
+    except TimeoutError:
+        return DrillReport("unclear", f"that takes more than {seconds:g} s")
     finally:
         remove_tree(home)

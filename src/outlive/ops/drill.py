@@ -73,7 +73,7 @@ async def perform(config: SidecarConfig, home: Path, job: Job) -> DrillReport:
 
     It gives way to other processes, except in a cross-check: one that runs out of time finds nothing.
     """
-    (home / SETTINGS).write_text(dump(stand_in_config(config, home)))
+    (home / SETTINGS).write_text(dump(stand_in_config(config, home, job)))
     output = home.with_suffix(".log")
     parent = os.getpid()
 
@@ -117,9 +117,13 @@ async def _end(child: asyncio.subprocess.Process) -> None:
         await child.wait()
 
 
-def stand_in_config(config: SidecarConfig, home: Path) -> SidecarConfig:
-    """The settings of a stand-in for the service of `config`, with its places in `home`. Raises NetworkRefused."""
+def stand_in_config(config: SidecarConfig, home: Path, job: Job = "drill") -> SidecarConfig:
+    """The settings of a stand-in for the service of `config`, with its places in `home`. Raises NetworkRefused.
+
+    Its `start_seconds` is the time for each of its steps. That is short in a cross-check, since a run waits for it.
+    """
     free, app, snapshot = ports.pick(), config.app, config.snapshot
+    step_seconds = limits.SERVICE_START_SECONDS_MAX if job == "cross-check" else limits.DRILL_SILENCE_SECONDS_MAX
     assert app.place is not None
     seen = HOME if app.home else home
     place, state_dir = str(seen / "place"), None if app.state_dir is None else str(seen / "app")
@@ -143,7 +147,7 @@ def stand_in_config(config: SidecarConfig, home: Path) -> SidecarConfig:
             address=f"{ports.HOST}:{free.app}",
             command=moved(app.command),
             env=dict(variable.split("=", 1) for variable in variables) | {"OUTLIVE_REPLICA": home.name},
-            start_seconds=limits.DRILL_SILENCE_SECONDS_MAX,
+            start_seconds=max(app.start_seconds, step_seconds),
             state_dir=state_dir,
             place=place,
             home=None if app.home is None else str(home),

@@ -41,17 +41,22 @@ LEADS_TO_LIVING = (
     "the state or a request names %s, so a second copy would write into the living one's files: have the service keep"
     " relative paths, or set snapshot.drill = false"
 )
-PATIENCE = ("SERVICE_CALL_SECONDS_MAX", "CAPTURE_SECONDS_MAX", "STATE_SILENCE_SECONDS_MAX")
-"""Who stands back behind others on a busy machine is slow, and nobody waits for it."""
+STEP_LIMITS = (
+    "SERVICE_CALL_SECONDS_MAX",
+    "CAPTURE_SECONDS_MAX",
+    "STATE_SILENCE_SECONDS_MAX",
+    "DRILL_SILENCE_SECONDS_MAX",
+)
+"""All become a stand-in's `start_seconds`: it gives way to other processes, and so is slow on a busy machine."""
 
 
 def main(job: Job, home: Path) -> None:
     """Carry out the job in `home`."""
     if job != "cross-check":  # which opens a replica's own log
         os.fsync = lambda fd: None  # nothing here has to survive, and the log of the living copy needs the disk
-    for patience in PATIENCE:
-        setattr(limits, patience, limits.DRILL_SILENCE_SECONDS_MAX)
     config = load_sidecar(home / SETTINGS)
+    for name in STEP_LIMITS:
+        setattr(limits, name, config.app.start_seconds)
     if config.app.home is not None:
         show_home(Path(config.app.home))
     try:
