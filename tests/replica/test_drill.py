@@ -16,9 +16,10 @@ from outlive import limits
 from outlive.errors import NetworkRefused
 from outlive.replica import drill
 from outlive.replica.difference import IDS, Difference
+from outlive.replica.download import Downloader
 from outlive.replica.drill import WORK, Drill, Parted, Stage, copied_errors, copied_log
 from outlive.replica.stand_in import DrillReport
-from outlive.replica.transfer import Offer, Transfer
+from outlive.replica.transfer_messages import Offer
 from outlive.replica.trimming import Trimmer
 from outlive.storage.snapshots import Partial, Snapshot, SnapshotStore
 from outlive.types import Batch, ReplicaId
@@ -285,15 +286,15 @@ async def test_a_peers_snapshot_that_comes_too_late_for_its_drill_does_not_stay(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 1.0)
-    fetch, asked, through = Transfer._manifest, asyncio.Event(), asyncio.Event()
+    fetch, asked, through = Downloader._manifest, asyncio.Event(), asyncio.Event()
 
-    async def slowly(transfer: Transfer, source: ReplicaId, offer: Offer) -> bytes:
-        manifest = await fetch(transfer, source, offer)
+    async def slowly(downloader: Downloader, source: ReplicaId, offer: Offer) -> bytes:
+        manifest = await fetch(downloader, source, offer)
         asked.set()
         await through.wait()
         return manifest
 
-    monkeypatch.setattr(Transfer, "_manifest", slowly)
+    monkeypatch.setattr(Downloader, "_manifest", slowly)
     await cluster.goes_on(DISTANCE)
     await until(asked.is_set)
     await cluster.goes_on(DISTANCE)

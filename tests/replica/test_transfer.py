@@ -14,7 +14,8 @@ from tests.replica.parts import batch_of, command, until
 from tests.storage.made import CLUSTER, facts, made
 
 from outlive import limits
-from outlive.replica.transfer import (
+from outlive.replica.transfer import beats_replay
+from outlive.replica.transfer_messages import (
     CODEC,
     AskChunk,
     AskManifest,
@@ -22,7 +23,6 @@ from outlive.replica.transfer import (
     ManifestPart,
     Missing,
     Offer,
-    beats_replay,
 )
 from outlive.storage.manifest import Manifest, seal
 from outlive.types import Batch, Membership, ReplicaId
@@ -427,7 +427,7 @@ async def test_answers_nobody_asked_for_are_bounded(cluster: Cluster) -> None:
     copy.run_transfer()
     for _ in range(1000):
         copy.transfer.on_message(TWO, CODEC.encode(ChunkData(b"unasked")))
-    assert copy.transfer._inbox.qsize() <= 100
+    assert copy.transfer._downloader._inbox.qsize() <= 100
     assert copy.store.held == ()
 
 

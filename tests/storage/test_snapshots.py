@@ -198,14 +198,14 @@ def test_the_newest_two_are_kept(store: SnapshotStore, tmp_path: Path) -> None:
     assert len(files(tmp_path, WHOLE)) == 2
 
 
-def test_the_last_that_is_proven_is_kept_and_the_one_on_trial(store: SnapshotStore) -> None:
+def test_the_last_that_is_proven_is_kept_and_the_one_in_a_drill(store: SnapshotStore) -> None:
     """However many are taken during a drill, peers can still fetch the one that it has proven."""
-    store.proven, store.on_trial = 0, 2
+    store.proven, store.in_drill = 0, 2
     for slot in range(1, 6):
         made(store, slot)
     assert [snapshot.slot for snapshot in store.held] == [5, 4, 2]
     store.prove(2, store.held[2].hash)
-    store.on_trial = 4
+    store.in_drill = 4
     for slot in range(6, 9):
         made(store, slot)
     assert [snapshot.slot for snapshot in store.held] == [8, 7, 4, 2]

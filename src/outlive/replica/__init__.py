@@ -13,9 +13,9 @@ a `kept_ledger` remembers; `notes` reads ahead what the replicas tell each other
 can't be executed, and `letters` keep it; `halts` refuse all writes where copies differ, and `retrials` show whether
 they are equal again; `histories` find a copy that has parted in spite of all that.
 
-`checkpoints` takes snapshots of the service through one of the `drivers`, `restore` begins with them; `transfer` gets
-them from peers, chunk by chunk as `chunk_requests` shares them out; `drill` has a `stand_in` try them, and tells by the
-`difference` of states whether copies have parted; `trimming` drops the log they stand for. `wiring` connects them,
-as `options` say. `read_back` checks each restore, also by `samples` of reads, and `misread` remembers one that failed.
+`checkpoints` takes snapshots of the service through one of the `drivers`, `restore` begins with them; `transfer` says
+which to `download` from peers, in chunks that `chunk_requests` shares out; `drill` has a `stand_in` try them, and tells
+by the `difference` of states whether copies have parted; `trimming` drops the log they stand for. `wiring` connects
+them, as `options` say. `read_back` checks each restore, also by `samples` of reads; `misread` remembers a failed one.
 Nothing here knows how the order comes about.
 """

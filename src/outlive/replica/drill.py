@@ -181,7 +181,7 @@ class Drill:
         while True:
             if held := self._store.held:
                 start = next((snapshot for snapshot in held if snapshot.slot <= last), held[-1])  # or the oldest
-                self._store.on_trial = start.slot
+                self._store.in_drill = start.slot
                 if borrowed := self._transfer.borrow(start.slot):
                     return start, borrowed.snapshot, borrowed.peer
                 own = [one for one in held if start.slot < one.slot <= self._ordering.status().point]

@@ -1,118 +1,46 @@
 """State transfer: snapshots from one replica to another, over a channel of their own that may lose anything.
 
 Every replica tells the others about once a second how far it is and what snapshots it offers. One that needs a
-snapshot, or would be back sooner by one than by executing what it has missed, fetches one: the manifest from the peer
-that offers it, verified by its hash; the chunks, by their hashes, from every peer that is heard. All fetch the one that
-a drill has just proven, since they may cut their logs nowhere else.
+snapshot, or would be back sooner by one than by executing what it has missed, fetches one (`download`), and offers it
+in turn. All fetch the one that a drill has just proven, since they may cut their logs nowhere else.
 
 It takes the newest that a drill has proven. A later one is a single copy's word: if that copy has parted, two of three
 would be wrong. Such a one is taken only if nothing else reaches far enough. A drill *borrows* one to compare it: that
 never enters the store, so this copy can't start from it.
-
-Checkpoints are staggered, so peers usually hold snapshots of different indices. Their chunks are the same where the
-state is: a part of the service's state that did not change (and did not move), sessions that are in both tables and
-whose answers agree in every field. A peer that has nothing in common is found out and left alone; then one source does
-all. What was fetched is offered in turn.
-
-Rules: no chunk is written before its hash was checked. What a peer sends wrong costs it the rest of this transfer. A
-transfer that is broken off, be it by the death of this process, goes on where it was, even under a newer manifest.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import random
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-import msgspec
 import structlog
 
 from outlive import limits
 from outlive.errors import Misbehaviour, StorageBroken
 from outlive.ordering import Ordering
-from outlive.replica.chunk_requests import ChunkRequests
-from outlive.replica.misread import KeptMisread, Misread
+from outlive.replica.download import Downloader
+from outlive.replica.misread import KeptMisread
 from outlive.replica.peers import PeerChannel
 from outlive.replica.samples import Samples
-from outlive.storage.manifest import Manifest, chunk_hash, unseal
+from outlive.replica.transfer_messages import (
+    CODEC,
+    NO_SNAPSHOT,
+    Answer,
+    Ask,
+    AskManifest,
+    ChunkData,
+    ManifestPart,
+    Missing,
+    Offer,
+)
 from outlive.storage.snapshots import ALL_TRUSTED, Partial, Snapshot, SnapshotStore
 from outlive.types import Index, ReplicaId, Slot
-from outlive.wire import MessageCodec
 
 log = structlog.get_logger(room="replica")
-
-INBOX_MAX = limits.REPLICAS_MAX * limits.SNAPSHOT_REQUESTS_MAX
-_NO_SNAPSHOT = (0, 0, 0, b"")
-
-# --- messages --------------------------------------------------------------------------------------------------------
-
-
-class Offer(msgspec.Struct, frozen=True, array_like=True, tag=0):
-    """How far a replica has applied, and its newest snapshot: `snapshot` is its manifest's hash, empty for none."""
-
-    applied: Index
-    slot: Slot
-    index: Index
-    size: int
-    snapshot: bytes
-    proven: Slot
-    """The last that a drill has started a service from, as far as the replica knows."""
-    full: bool = False
-    """Its disk has no room for commands of clients."""
-    reads: tuple[bytes, ...] = ()
-    """Some that its clients have sent since the last offer, see `samples`."""
-    misread: Misread | None = None
-    trusted: tuple[Slot, Index, int, bytes] = _NO_SNAPSHOT
-    """Slot, index, size and hash of its newest snapshot that is proven."""
-    version: str = ""
-    """Of its service."""
-
-    def of_trusted(self) -> Offer:
-        """Return the offer of that one."""
-        return Offer(self.applied, *self.trusted, self.proven, version=self.version)
-
-
-class AskManifest(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Asks for the sealed manifest with that hash, from a byte on."""
-
-    snapshot: bytes
-    offset: int
-
-
-class ManifestPart(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """A part of a sealed manifest of `total` bytes."""
-
-    snapshot: bytes
-    offset: int
-    total: int
-    data: bytes
-
-
-class AskChunk(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Asks for a chunk, whichever snapshot it is in; `snapshot` is the one it is for."""
-
-    snapshot: bytes
-    hash: bytes
-
-
-class ChunkData(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """A chunk; its hash says which."""
-
-    data: bytes
-
-
-class Missing(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """The manifest or chunk with that hash is not here."""
-
-    hash: bytes
-
-
-Ask = AskManifest | AskChunk
-Answer = ManifestPart | ChunkData | Missing
-CODEC = MessageCodec(Offer | Ask | Answer)
 
 
 class TransferStatistics(NamedTuple):
@@ -135,7 +63,7 @@ def beats_replay(index: Index, size: int, applied: Index) -> bool:
 
 
 def _described(snapshot: Snapshot | None) -> tuple[Slot, Index, int, bytes]:
-    return (snapshot.slot, snapshot.index, snapshot.size, snapshot.hash) if snapshot else _NO_SNAPSHOT
+    return (snapshot.slot, snapshot.index, snapshot.size, snapshot.hash) if snapshot else NO_SNAPSHOT
 
 
 class Borrowed(NamedTuple):
@@ -170,7 +98,7 @@ class Transfer:
         self.store = store
         self._ordering = ordering
         self._applied = applied
-        self._rng = rng
+        self._downloader = Downloader(channel, store, ordering, self._offers, rng)
         self._loop = asyncio.get_running_loop()
         self._heard: dict[ReplicaId, _Heard] = {}
         self._needed: Slot = 0
@@ -185,9 +113,6 @@ class Transfer:
         self._failed_at: dict[ReplicaId, float] = {}
         self._asks: deque[tuple[ReplicaId, Ask]] = deque()
         self._asked = asyncio.Event()
-        self._inbox: asyncio.Queue[tuple[ReplicaId, Answer]] = asyncio.Queue(INBOX_MAX)
-        self._partial: Partial | None = None
-        self._fetched: Counter[ReplicaId] = Counter()
         self._served = self._refused = 0
         ordering.on_snapshot_needed = self.want
 
@@ -238,20 +163,22 @@ class Transfer:
 
     def live(self) -> dict[ReplicaId, Slot]:
         """Return the slot of the newest snapshot of every peer that was heard lately; 0 where it has none."""
-        return {peer: heard.offer.slot for peer, heard in self._heard.items() if self._lately(heard)}
+        return {peer: offer.slot for peer, offer in self._offers().items()}
 
     def behind(self, index: Index) -> list[ReplicaId]:
         """Return the peers that were heard lately, and are not as far as `index`."""
-        return [peer for peer, heard in self._heard.items() if self._lately(heard) and heard.offer.applied < index]
+        return [peer for peer, offer in self._offers().items() if offer.applied < index]
 
     def full(self) -> set[ReplicaId]:
         """Return the peers that were heard lately, and whose disks have no room for commands of clients."""
-        return {peer for peer, heard in self._heard.items() if self._lately(heard) and heard.offer.full}
+        return {peer for peer, offer in self._offers().items() if offer.full}
 
     def statistics(self) -> TransferStatistics:
         """Return figures for operators."""
-        fetching, missing = (0, 0) if self._partial is None else (self._partial.index, len(self._partial.missing))
-        return TransferStatistics(fetching, missing, dict(self._fetched), self._served, self._refused)
+        downloader, partial = self._downloader, self._downloader.partial
+        fetching, missing = (0, 0) if partial is None else (partial.index, len(partial.missing))
+        refused = self._refused + downloader.refused
+        return TransferStatistics(fetching, missing, dict(downloader.fetched), self._served, refused)
 
     def on_message(self, sender: ReplicaId, payload: bytes) -> None:
         """Take what came over the channel."""
@@ -267,8 +194,8 @@ class Transfer:
             if len(self._asks) < limits.SNAPSHOT_SERVED_MAX:
                 self._asks.append((sender, message))
                 self._asked.set()
-        elif not self._inbox.full():
-            self._inbox.put_nowait((sender, message))
+        else:
+            self._downloader.on_answer(sender, message)
 
     # --- telling -----------------------------------------------------------------------------------------------------
 
@@ -298,6 +225,9 @@ class Transfer:
         if before is None or not self._lately(before):
             self._tell((sender,))  # it has just come, and may be in need
         self._news.set()
+
+    def _offers(self) -> dict[ReplicaId, Offer]:
+        return {peer: heard.offer for peer, heard in self._heard.items() if self._lately(heard)}
 
     def _lately(self, heard: _Heard) -> bool:
         return self._loop.time() - heard.at < limits.SNAPSHOT_HEARD_SECONDS
@@ -349,7 +279,7 @@ class Transfer:
                 continue
             (source, offer), drops = choice, self.store.drops
             try:
-                partial = await self._fetch(source, offer)
+                partial = await self._downloader.fetch(source, offer)
                 if to_keep:
                     await self._keep(partial, drops)
                 else:
@@ -358,15 +288,15 @@ class Transfer:
                 log.warning("snapshot not fetched", source=source, index=offer.index, why=str(error))
                 self._failed_at[source] = self._loop.time()
             else:
-                log.info("snapshot fetched", index=offer.index, bytes=offer.size, chunks=dict(self._fetched))
+                log.info("snapshot fetched", index=offer.index, bytes=offer.size, chunks=dict(self._downloader.fetched))
                 self._came.set()
                 self._look()
             finally:
-                self._partial = None
+                self._downloader.partial = None
 
     def _choice(self) -> tuple[ReplicaId, Offer] | None:
         """Return the snapshot that this replica should fetch for itself, if any, and from whom."""
-        offers = self._offers()
+        offers = self._offers().items()
         # A peer without drills trusts all its snapshots. That counts only where there are none here either.
         drilled = [one for one in offers if one[1].proven != ALL_TRUSTED or self.store.proven == ALL_TRUSTED]
         trusted = ((peer, offer.of_trusted()) for peer, offer in drilled)
@@ -379,11 +309,8 @@ class Transfer:
         if self._borrow_after is None or self._borrowed:
             return None
         after, point, members = self._borrow_after, self._ordering.status().point, self._ordering.membership.members
-        sound = ((peer, offer) for peer, offer in self._offers() if offer.index > self.store.dropped_until)
+        sound = ((peer, offer) for peer, offer in self._offers().items() if offer.index > self.store.dropped_until)
         return self._newest((peer, offer) for peer, offer in sound if peer in members and after < offer.slot <= point)
-
-    def _offers(self) -> list[tuple[ReplicaId, Offer]]:
-        return [(peer, heard.offer) for peer, heard in self._heard.items() if self._lately(heard)]
 
     def _newest(self, offers: Iterable[tuple[ReplicaId, Offer]]) -> tuple[ReplicaId, Offer] | None:
         """A peer from which a fetch has just failed is left alone for a while."""
@@ -427,91 +354,3 @@ class Transfer:
     def _beats_replay(self, index: Index, size: int, applied: Index) -> bool:
         """As `beats_replay`; but the log is the safer way before a drill has passed, or after a restore has failed."""
         return self.store.proven > 0 and not self.store.doubted and beats_replay(index, size, applied)
-
-    async def _fetch(self, source: ReplicaId, offer: Offer) -> Partial:
-        while not self._inbox.empty():
-            self._inbox.get_nowait()  # answers to an earlier transfer
-        sealed = await self._manifest(source, offer)
-        self._check(await asyncio.to_thread(unseal, sealed), offer)
-        self._partial = partial = await asyncio.to_thread(self.store.begin, sealed)
-        order = dict.fromkeys(chunk.hash for chunk in partial.manifest.chunks if chunk.hash in partial.missing)
-        requests = ChunkRequests(order, self._rng)
-        log.info("fetching snapshot", index=partial.index, chunks=len(partial.places), missing=len(order))
-        while partial.missing:
-            self._ask(requests, partial.hash)
-            try:
-                async with asyncio.timeout(limits.SNAPSHOT_TELL_SECONDS):
-                    sender, answer = await self._inbox.get()
-            except TimeoutError:
-                self._wait_no_longer(requests)
-            else:
-                await self._take(requests, partial, sender, answer)
-        return partial
-
-    async def _manifest(self, source: ReplicaId, offer: Offer) -> bytes:
-        """Fetch a sealed manifest, part by part."""
-        data, total = b"", 1
-        while len(data) < total:
-            part = await self._manifest_part(source, AskManifest(offer.snapshot, len(data)))
-            data, total = data + part.data, part.total
-            if not part.data or max(total, len(data)) > limits.MANIFEST_BYTES_MAX:
-                raise Misbehaviour(f"replica {source} sends a manifest of a wrong length")
-        if chunk_hash(data) != offer.snapshot:
-            raise Misbehaviour(f"replica {source} sends another manifest than it offers")
-        return data
-
-    async def _manifest_part(self, source: ReplicaId, ask: AskManifest) -> ManifestPart:
-        """Ask until it comes: the channel may lose the question, above all while it is only being opened."""
-        deadline = self._loop.time() + limits.SNAPSHOT_REQUEST_SECONDS_MAX
-        while self._loop.time() < deadline:
-            self._channel.send((source,), CODEC.encode(ask))
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(limits.SNAPSHOT_TELL_SECONDS):
-                    return await self._part_from_inbox(source, ask)
-        raise Misbehaviour(f"replica {source} does not send its manifest")
-
-    async def _part_from_inbox(self, source: ReplicaId, ask: AskManifest) -> ManifestPart:
-        while True:
-            sender, answer = await self._inbox.get()
-            match answer:
-                case Missing(hash=missing) if sender == source and missing == ask.snapshot:
-                    raise Misbehaviour(f"replica {source} has replaced the snapshot it offered")
-                case ManifestPart(snapshot=snapshot, offset=offset) if sender == source:
-                    if (snapshot, offset) == (ask.snapshot, ask.offset):
-                        return answer
-
-    def _check(self, manifest: Manifest, offer: Offer) -> None:
-        """Refuse what can't be a snapshot of this cluster's log; that it is of this cluster is the store's to see."""
-        base, membership = manifest.facts.base, manifest.facts.membership
-        if (base.slot, base.index) != (offer.slot, offer.index) or not membership.voters:
-            raise Misbehaviour("the manifest contradicts its offer, or names no voters")
-        if base.slot > self._ordering.status().point and membership.version < self._ordering.membership.version:
-            raise Misbehaviour("the snapshot is newer than the log here, but knows an older membership")
-
-    def _ask(self, requests: ChunkRequests, snapshot: bytes) -> None:
-        now = self._loop.time()
-        for peer, heard in self._heard.items():
-            if not self._lately(heard):
-                continue
-            whole = snapshot in (heard.offer.snapshot, heard.offer.of_trusted().snapshot)
-            while (hash_ := requests.next(peer, now, whole=whole)) is not None:
-                self._channel.send((peer,), CODEC.encode(AskChunk(snapshot, hash_)))
-
-    async def _take(self, requests: ChunkRequests, partial: Partial, sender: ReplicaId, answer: Answer) -> None:
-        if isinstance(answer, ChunkData):
-            hash_ = await asyncio.to_thread(partial.put, answer.data)
-            if hash_ in partial.places:
-                self._fetched[sender] += 1
-                requests.arrived(sender, hash_)
-            else:
-                self._refused += 1
-                log.warning("chunk refused", sender=sender)
-                requests.shun(sender)
-        elif isinstance(answer, Missing):
-            requests.missing(sender, answer.hash)
-            self._wait_no_longer(requests)
-
-    def _wait_no_longer(self, requests: ChunkRequests) -> None:
-        requests.expire(self._loop.time())
-        if self.live() and requests.hopeless(self.live().keys()):
-            raise Misbehaviour("no peer has what is left of the snapshot")

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from outlive.errors import Broken
-from outlive.replica.transfer import CODEC, ChunkData
+from outlive.replica.transfer_messages import CODEC, ChunkData
 from outlive.sim.network import Network
 from outlive.sim.swarm import Fault, Faults
 from outlive.transport import Channel, TransportStatistics

@@ -265,7 +265,7 @@ class SnapshotStore:
         """The last slot from whose snapshot a drill, here or at a peer, has started a service. `Drill` starts at 0."""
         self._proofs: tuple[bytes, ...] = ()
         """The manifest hashes of the last such snapshots. Only these are proven: any other may not be restorable."""
-        self.on_trial: Slot = 0
+        self.in_drill: Slot = 0
         """The slot of the snapshot that the last drill here began with."""
         self.log_start: Callable[[], Slot] = lambda: 0
         """Returns the slot up to which the log is cut. Unlike `proven`, that is still known after a restart."""
@@ -463,10 +463,10 @@ class SnapshotStore:
         pinned = [one for one in older if one.hash in self._pins][: limits.SNAPSHOTS_PINNED_MAX]
         proven = [one for one in self.held if self.is_proven(one.hash)][:1]
         start = self.log_start()
-        on_trial = [one for one in self.held if one.slot == self.on_trial > max(self.proven, start)]
+        in_drill = [one for one in self.held if one.slot == self.in_drill > max(self.proven, start)]
         first_slot = min((one.slot for one in self._held if one.slot >= start > 0), default=None)
         first = [one for one in self._held if one.slot == first_slot]  # an own one may share it with the proven one
-        needless = {one.hash for one in older} - {one.hash for one in (*pinned, *proven, *on_trial, *first)}
+        needless = {one.hash for one in older} - {one.hash for one in (*pinned, *proven, *in_drill, *first)}
         for one in older:
             if one.hash in needless:
                 one.path.unlink(missing_ok=True)
