@@ -377,6 +377,9 @@ async def test_options_may_go_only_so_far(door: Door) -> None:
         b"/a%3F/../state",
         b"/a%2fb/../state",
         b"/a%5cb/%2e%2e/state",
+        b"/api/state",
+        b"/api/v1/State/",
+        b"/api/%73tate.json",
     ],
 )
 async def test_private_paths_are_reached_by_no_disguise(target: bytes) -> None:
@@ -387,6 +390,31 @@ async def test_private_paths_are_reached_by_no_disguise(target: bytes) -> None:
         assert answer.status == 400 or json.loads(answer.body)["code"] == "private_path"
         assert (await ask(door, b"GET /statement")).status == 200
         assert [call.head.split()[1] for call in door.replica.calls] == [b"/statement"]
+    finally:
+        door.server.close()
+
+
+@pytest.mark.parametrize(
+    ("glob", "target", "status"),
+    [
+        ("/lamps/*/state", b"/lamps/1/state", 200),
+        ("/lamps/*/state", b"/api/state", 403),
+        ("/lamps/*/state", b"/lamps/../state", 403),
+        ("/**", b"/api/state", 403),
+        ("**/state", b"/state", 403),
+        ("/lamps", b"/real-estate", 200),
+        ("/lamps", b"/restore", 403),
+        ("/restore", b"/restore", 200),
+        ("/lamps", b"/api", 200),
+        ("/lamps", b"/", 200),
+    ],
+)
+async def test_a_path_that_only_ends_like_a_private_one_is_opened_by_a_route_that_names_it(
+    glob: str, target: bytes, status: int
+) -> None:
+    door = await open_door(RoutePolicy([Route(glob, Mode.READ)]), private=("/state", "/api/restore"))
+    try:
+        assert (await ask(door, b"GET " + target)).status == status
     finally:
         door.server.close()
 

@@ -49,6 +49,13 @@ _REQUEST_LINE = re.compile(rb"[^!-~]*+(?:GET[^!-~]|[^\n]*HTTP/[0-9._+-]++[^\n!-~
 _NO_HEAD = problem(405, "method_not_allowed", "HEAD is not taken where GET changes something", "Send GET.")
 _ORDERED_HEAD = Outcome(405, b"Allow: GET\r\n" + _NO_HEAD.head, _NO_HEAD.body)
 """Its answer ends with the head, while the handler may go on. That would be cut off elsewhere at each copy."""
+_PRIVATE = problem(403, "private_path", "This path is not for clients", "It serves the replication alone.")
+_PREFIXED = problem(
+    403,
+    "private_path",
+    "This path ends like one that is not for clients",
+    "If it is another one, the operator can open it by a route that names it.",
+)
 
 
 class Desk(Protocol):
@@ -113,7 +120,7 @@ class Front:
     def handle(self, request: Request, respond: Respond) -> None:
         """Answer one request, now or later."""
         route = self._policy.match(request.method, request.target)
-        answer = self._answer_here(request) or _refuse(request, route)
+        answer = self._answer_here(request, route) or _refuse(request, route)
         if answer is None and route.mode is not Mode.ORDERED and self._may_mean_an_ordered_route(request):
             answer = _bad_field("By a field that overrides its method or a part of its path, it may be a write.")
         if answer is not None:
@@ -173,28 +180,42 @@ class Front:
         # must be known before the next is taken on it (P1, FIFO).
         respond(reply.outcome, extra, reply.index == 0 and reply.outcome.status in (503, 504, 507))
 
-    def _answer_here(self, request: Request) -> Outcome | None:
+    def _answer_here(self, request: Request, route: Route) -> Outcome | None:
         """Return the answer to what is not the service's to answer, or None."""
         if b"via" in request.values and self._passed_here.search(request.get(b"via") or b""):
             return problem(508, "loop_detected", "The request came back", "A service must not call its own front door.")
         if request.target.startswith(_RESERVED_PATH):
             return self._answer_reserved(request)
-        if self._private and any(map(self._may_be_private, _targets(request))):
-            return problem(403, "private_path", "This path is not for clients", "It serves the replication alone.")
+        if self._private and (refusal := self._refuse_private(request, route)):
+            return refusal
         if request.method == b"OPTIONS" and int(request.values.get(b"max-forwards", b"1")) == 0:
             return Outcome(200, _ALLOW, b"")
         return None
 
-    def _may_be_private(self, target: bytes) -> bool:
-        """Say whether some service may read a private path in this target.
+    def _refuse_private(self, request: Request, route: Route) -> Outcome | None:
+        """Refuse a request in which some service may read a private path.
 
-        They differ in what a ".." takes back, and in where the host ends after a leading "//". So with one of those,
-        the last name of a private path is enough.
+        It may answer with and without a prefix that we don't know, as FastAPI does with its `root_path`. So a path that
+        differs from a private one only by a prefix is refused too, unless its route names what they have in common.
+        """
+        targets = _targets(request)
+        readings = {path for target in targets for path in _readings(target)}
+        if not self._private.isdisjoint(readings) or any(map(self._hides_private_name, targets)):
+            return _PRIVATE
+        for private, path in itertools.product(self._private, readings):
+            common = private if path.endswith(private) else path if private.endswith(path) else b""
+            if common and common not in route.path.lower().encode():
+                return _PREFIXED
+        return None
+
+    def _hides_private_name(self, target: bytes) -> bool:
+        """Services differ in what a ".." takes back, and in where the host ends after a leading "//".
+
+        So with one of those, the last name of a private path is enough.
         """
         names = _SEPARATORS.split(only_utf8(unquote_to_bytes(target.partition(b"?")[0])).lower())
         unclear = b".." in names or names[:2] == [b"", b""]
-        named = unclear and any(posixpath.basename(path) in names for path in self._private)
-        return named or not self._private.isdisjoint(_readings(target))
+        return unclear and any(posixpath.basename(path) in names for path in self._private)
 
     def _answer_reserved(self, request: Request) -> Outcome:
         if request.method not in (b"GET", b"HEAD"):
