@@ -398,3 +398,12 @@ def test_a_version_that_comes_back_is_told_where_its_own_state_is(tmp_path: Path
         )
     directory.admit(cluster, one)
     assert [line.rpartition(" ")[2] for line in directory.warnings] == [str(tmp_path / "before-1")] * served
+
+
+@pytest.mark.parametrize(("third", "named"), [("three", "before-1"), ("one", None)])
+def test_the_way_back_leads_past_a_version_that_never_came_up(tmp_path: Path, third: str, named: str | None) -> None:
+    directory = RunDirectory(tmp_path)
+    cluster = directory.admit(with_a_snapshot(directory, Version(["one"], {})), Version(["two"], {}))
+    assert not directory.kept_earlier
+    directory.admit(cluster, Version([third], {}))
+    assert (directory.kept, directory.kept_earlier) == (tmp_path / "before-2", named and tmp_path / named)

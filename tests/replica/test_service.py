@@ -292,6 +292,20 @@ async def test_a_child_that_listens_elsewhere_is_told_of_early(
     assert "have it read HOST and PORT" in logs[0]["hint"]
 
 
+@pytest.mark.parametrize("knows_port", [False, True])
+async def test_a_slow_child_is_advised_to_take_its_port_only_if_its_command_lacks_it(
+    children: Children, monkeypatch: pytest.MonkeyPatch, knows_port: bool
+) -> None:
+    monkeypatch.setattr(limits, "SERVICE_ELSEWHERE_SECONDS", 0.1)
+    with capture_logs() as logs:
+        starting = asyncio.create_task(children.make(DEAF + f" # {children.address}" * knows_port).start_fresh())
+        await until(lambda: logs)
+        starting.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await starting
+    assert ("{port}" in logs[0]["hint"]) != knows_port
+
+
 async def test_a_child_is_up_once_it_says_that_it_is_ready(children: Children) -> None:
     asked = children.directory / "asked"
     child = children.make(UNREADY, ready="/ready?deep=1", ASKED=str(asked), READY_AT="3")

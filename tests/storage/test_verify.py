@@ -224,6 +224,14 @@ def test_a_page_past_the_end_kills_only_the_child_which_told_how_far_it_was(tmp_
         verify_in_child(log, TAG)
 
 
+def test_a_check_that_is_killed_does_not_condemn_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (python := tmp_path / "python").write_text("#!/bin/sh\nkill -9 $$\n")
+    python.chmod(0o755)
+    monkeypatch.setattr(sys, "executable", str(python))
+    with pytest.raises(StorageBroken, match=r"ended by signal 9, which says nothing of the log - start again"):
+        verify_in_child(tmp_path / "log", TAG)
+
+
 def test_no_log_at_all_is_refused(tmp_path: Path) -> None:
     with pytest.raises(StorageBroken):
         verify_in_child(tmp_path, TAG)

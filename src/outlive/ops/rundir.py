@@ -46,6 +46,7 @@ from outlive.types import ReplicaId
 
 LOCK_NAME = "lock"
 CLUSTER_NAME = "cluster.json"
+STARTING_HINT = "try again once it has printed its addresses; the check of a snapshot may take a while"
 THEIR_VERSION = "the version that took them"
 
 
@@ -99,6 +100,8 @@ class RunDirectory:
         self.path = path
         self.kept: Path | None = None
         """Where the log and the snapshots of the version before are, if this run has exchanged it."""
+        self.kept_earlier: Path | None = None
+        """The same for the last version that took writes, if the one before took none: it may never have come up."""
         self.warnings: list[str] = []
         """What the operator should check after that exchange."""
         self._lock: IO[bytes] | None = None
@@ -268,6 +271,8 @@ class RunDirectory:
             self._refuse_if_doubted(cluster, change, version)
             self._refuse_if_at_stake(cluster, change)
             self._refuse_if_unmigrated(cluster, version)
+            if (earlier := self._earlier_version(cluster)) not in (None, version.digest):
+                self.kept_earlier = self._left_by(cluster, earlier)
             self._close_log(cluster, ignored)
         elif cluster.versions and not cluster.files:
             self._keep_log(cluster, ignored, contract=contract)
@@ -280,11 +285,15 @@ class RunDirectory:
 
     def _way_back(self, cluster: ClusterInfo, version: Version) -> str:
         """Name the data that this version left at a deploy, if a later one has taken a snapshot since."""
-        left = [path for path, theirs in self._versions_left(cluster) if theirs == version]
-        if not left or self._earlier_version(cluster) == version.digest:
+        left = self._left_by(cluster, version.digest)
+        if left is None or self._earlier_version(cluster) == version.digest:
             return ""
-        last = max(left, key=lambda path: (len(path.name), path.name))
-        return f"for the state that this version left, without the writes since, use --data-dir {last}"
+        return f"for the state that this version left, without the writes since, use --data-dir {left}"
+
+    def _left_by(self, cluster: ClusterInfo, digest: str | None) -> Path | None:
+        """Return the last `before-N` of the version with that digest."""
+        left = (path for path, theirs in self._versions_left(cluster) if theirs.digest == digest)
+        return max(left, key=lambda path: (len(path.name), path.name), default=None)
 
     def _versions_left(self, cluster: ClusterInfo) -> Iterator[tuple[Path, Version]]:
         """Yield each `before-N` of this cluster, with the version that left it."""
@@ -450,7 +459,7 @@ class RunDirectory:
             try:
                 return msgspec.json.decode((self.path / "run.json").read_bytes(), type=RunInfo)
             except FileNotFoundError as error:
-                raise NetworkRefused(f"the run is only starting - {self.path}", "try again in a second") from error
+                raise NetworkRefused(f"the run is only starting - {self.path}", STARTING_HINT) from error
         if (self.path / "sidecar.toml").exists():
             raise Misuse(
                 f"this verb is for `outlive run` - {self.path}", "on a host, use systemctl or kubectl for that"

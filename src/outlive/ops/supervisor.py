@@ -132,6 +132,8 @@ class Supervisor:
             note(f"this data was left at a deploy, and lacks whatever was written in {directory.path.parent} since")
         if directory.kept is not None:
             note(f"another version goes on; the one before can be run with --data-dir {directory.kept}")
+        if directory.kept_earlier is not None:
+            note(f"that one took no write; the last that did can be run with --data-dir {directory.kept_earlier}")
         for warning in directory.warnings:
             note(f"warning: {warning}")
         return cluster

@@ -24,6 +24,7 @@ from __future__ import annotations
 
 import json
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -67,6 +68,9 @@ def verify_in_child(path: Path, identity_tag: int) -> tuple[Slot, ...]:
         raise StorageBroken(f"{path}: {said[-1]}", REJOIN)
     if child.returncode == os.EX_IOERR:
         raise StorageBroken(f"{path}: {said[-1]}", "check the disk, and whether it has room for a second log")
+    if -child.returncode in (signal.SIGKILL, signal.SIGTERM, signal.SIGINT):  # none of which damage raises
+        what = f"{path}: its check was ended by signal {-child.returncode}, which says nothing of the log"
+        raise StorageBroken(what, "start again; if that repeats, see whether memory runs out")
     how = f"signal {-child.returncode}" if child.returncode < 0 else child.stderr.strip().rpartition("\n")[2]
     raise StorageBroken(f"{path}: unreadable or truncated past slot {said[-1]} ({how})", REJOIN)
 
