@@ -17,12 +17,14 @@ from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applier
 from outlive.replica.checkpoints import Checkpoints, Schedule
 from outlive.replica.drivers import DirectoryDriver
+from outlive.replica.letters import letter
 from outlive.replica.notes import Resume, Unrepeatable
 from outlive.replica.place import Place
 from outlive.replica.processes import processes_of
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import TWO_VERSIONS_BACK, Doubt, RestoreFailed, Restorer
 from outlive.replica.service import ChildService
+from outlive.replica.sessions import SessionTable
 from outlive.replica.upstream import Upstream
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Batch, ReplicaId, Slot
@@ -308,6 +310,33 @@ async def test_a_contract_service_gets_the_snapshot_if_its_answers_before_that_w
     await again.ready(15)
     assert again.keeper.puts == 1
     await again.close()
+
+
+async def test_a_contract_service_goes_on_from_a_snapshot_that_is_only_slots_without_commands_ahead(
+    tmp_path: Path,
+) -> None:
+    """As after a deploy without a write: the log then starts after the no-op of a Raft leader."""
+    made(SnapshotStore(tmp_path, CLUSTER), 1, b"0", index=0)
+    copy = Copy(1, tmp_path, Mesh(), [batch_of()], mode="contract", depth=1, keeper=Lasting(), trimmed=1)
+    copy.run()
+    copy.deliver(1)
+    await copy.ready(1)
+    assert (copy.keeper.puts, copy.keeper.kept) == (0, [b"1"])
+    await copy.close()
+
+
+async def test_a_contract_service_that_holds_what_a_peers_snapshot_has_set_aside_gets_that(tmp_path: Path) -> None:
+    """Its machine died between storing the command and noting the answer. The log now starts after the command."""
+    sessions, keeper = SessionTable(), Lasting()
+    sessions.keep(letter(2, command(2), "ended"))
+    made(SnapshotStore(tmp_path, CLUSTER), 2, b"1\n1", sessions.dump())
+    keeper.kept, keeper.last_index = bodies(1, 2), 2
+    log = [batch_of(command(name)) for name in (1, 2, 3)]
+    copy = Copy(1, tmp_path, Mesh(), log, mode="contract", depth=1, keeper=keeper, trimmed=2)
+    copy.run()
+    await copy.ready(3)
+    assert keeper.kept == [b"1", b"3"]
+    await copy.close()
 
 
 async def test_a_contract_service_behind_the_log_gets_the_snapshot(contract: Copy) -> None:

@@ -4,7 +4,7 @@ Comparing exports can't show what an export leaves out. `JSON.stringify` makes `
 back from JSON as strings: either service gives out the very bytes that it was given, and has lost its data.
 
 So a snapshot holds some reads with the digests of their answers. Replicas tell each other which reads they have seen,
-or a copy without clients would have none.
+or a copy without clients would have none. A `contract` service gets no sample reads (`ops/compose.py` says why).
 """
 
 from __future__ import annotations

@@ -125,7 +125,8 @@ class Starter:
     async def _go_on(self, last: Index, snapshot: Snapshot | None) -> bool:
         """Go on after `last`, up to where a `contract` service says it got, unless it holds something else."""
         known = max(self._applier.applied, self._majority.agreement.recalled)
-        if not self.began_with <= self._applier.applied <= last or self._majority.agreement.differs:
+        is_behind = snapshot is not None and self._applier.point < snapshot.slot  # not by index: a slot may be empty
+        if is_behind or self._applier.applied > last or self._majority.agreement.differs:
             await self._remember(snapshot)
         else:  # the applier stands where it stood, but a 503 that got no answer has to be decided on
             self._majority.agreement.omissions.restart(self.began_with)
@@ -174,9 +175,11 @@ class Starter:
         """Say whether a `contract` service, which has executed up to `last`, may hold what the majority does not.
 
         This copy does not know what became of commands after `known`: it may have executed them before a power cut.
+        The rulings know nothing of those before the snapshot; its dead letters do.
         """
         rulings = self._majority.rulings
         set_aside = rulings.of(last) is not None or rulings.next_set_aside(known + 1) <= last
+        set_aside |= any(known < index <= last for index in self._applier.sessions.letters)
         return set_aside or rulings.has_to_answer_anew(last) or 0 < self._majority.wrong.at <= last
 
     async def _rebuild(self, snapshot: Snapshot | None) -> None:
