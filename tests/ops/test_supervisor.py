@@ -137,7 +137,7 @@ def test_a_refused_identity_is_final(start: Callable[..., Running]) -> None:
     assert rows["r3"]["app_pid"] is None
     with pytest.raises(Misuse, match="replica r3 is not running"):
         run.ask("/replicas/r3/kill", "POST")
-    assert "r3 stopped (it was refused its identity)" in run.log.read_text()
+    assert "r3 stopped (it was removed, or can't go on as this member)" in run.log.read_text()
     assert not rows["r3"]["lost_directory"]
     with pytest.raises(NetworkRefused, match="r3 has stopped for good"):
         health_commands.wait(timeout=10, data_dir=run.directory.path)

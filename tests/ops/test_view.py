@@ -124,6 +124,8 @@ def test_what_a_restored_service_may_lack_is_said_once() -> None:
     assert line.endswith("has migrated it: /orders")
     (line,) = view.doubts([READY, READY, READY | {"name": "r3", "may_lack": "/orders"}])
     assert line.endswith("`outlive members replace r3`")
+    (line,) = view.doubts([READY | {"may_lack": "/orders"}, *[READY | {"state": "starting"}] * 2])
+    assert line.endswith("has migrated it: /orders"), "it is only the first to be restored"
 
 
 def test_why_a_copy_is_rebuilt_is_said() -> None:

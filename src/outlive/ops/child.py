@@ -28,7 +28,10 @@ from outlive.ops.output import LastWords, LineSplitter, LogFile
 from outlive.ops.view import Display
 from outlive.replica.processes import processes_of, signal_name
 
-FINAL_CODES = {Misuse.exit_code: "it refused its settings", IdentityRefused.exit_code: "it was refused its identity"}
+FINAL_CODES = {
+    Misuse.exit_code: "it refused its settings",
+    IdentityRefused.exit_code: "it was removed, or can't go on as this member",
+}
 LAST_WORDS_SECONDS_MAX = 1.0
 """A service that outlives its sidecar may hold the pipe open; its words are not waited for any longer than this."""
 What = Literal["app", "sidecar", "both"]

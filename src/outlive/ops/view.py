@@ -196,7 +196,8 @@ def _may_lack(why: str, rows: Sequence[Row]) -> str:
     names = [row["name"] for row in rows if row.get("may_lack") == why]
     line = f"the state may differ from its snapshot, which is a loss unless a new version has migrated it: {why}"
     way_out = f"only at {', '.join(names)}: if the others hold more, `outlive members replace {names[0]}`"
-    return f"{line} - {way_out}" if 2 * len(names) < len(rows) else line
+    others = sum(row["state"] == "ready" and row.get("may_lack") != why for row in rows)  # the rest may yet say so too
+    return f"{line} - {way_out}" if 2 * others > len(rows) else line
 
 
 def message(line: str, head: str, body: bytes) -> str:
