@@ -127,6 +127,17 @@ def test_nothing_outlives_a_killed_supervisor(start: Callable[..., Running]) -> 
     assert again.wait(all_in("ready")).keys() == {"r1", "r2"}, "a stale record does not matter"
 
 
+def test_a_replica_that_a_killed_supervisor_has_left_paused_is_ended_by_the_next(start: Callable[..., Running]) -> None:
+    run = start("--replicas", "1")
+    row = run.wait(all_in("ready"))["r1"]
+    family = [psutil.Process(row[key]) for key in ("app_pid", "sidecar_pid")]
+    run.ask("/replicas/r1/pause", "POST")
+    run.process.kill()
+    run.process.wait()
+    start("--replicas", "1").wait(all_in("ready"))
+    assert psutil.wait_procs(family, 15)[1] == []
+
+
 def test_a_refused_identity_is_final(start: Callable[..., Running]) -> None:
     """A replica in memory forgets what it voted: its sidecar is refused, and not started over and over."""
     run = start("--replicas", "3", "--storage", "memory")

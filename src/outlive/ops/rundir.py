@@ -15,6 +15,7 @@ nothing that may vote again, so what comes after it in the same directory is a n
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import shutil
@@ -24,6 +25,7 @@ from pathlib import Path
 from typing import IO
 
 import msgspec
+import psutil
 
 from outlive.durable import fsync_path, remove_tree, replace_file
 from outlive.errors import Broken, IdentityRefused, Misuse, NetworkRefused, StorageBroken
@@ -40,12 +42,14 @@ from outlive.ops.version import (
 from outlive.replica.difference import Difference
 from outlive.replica.stand_in import not_taken_back
 from outlive.storage import Identity
+from outlive.storage.identity import LOCK_NAME as DATA_LOCK_NAME
 from outlive.storage.identity import claimed_epoch, is_in_use
 from outlive.storage.room import drop_ballast
 from outlive.types import ReplicaId
 
 LOCK_NAME = "lock"
 CLUSTER_NAME = "cluster.json"
+KILL_SECONDS_MAX = 2.0
 STARTING_HINT = "try again once it has printed its addresses; the check of a snapshot may take a while"
 THEIR_VERSION = "the version that took them"
 
@@ -181,9 +185,15 @@ class RunDirectory:
                 raise Misuse(what, f"add {way}, as before; --fresh drops the state")
 
     def refuse_if_draining(self) -> None:
-        """Raise IdentityRefused if a sidecar of a killed run is still there: a new run deletes files that it uses."""
+        """Raise IdentityRefused if a sidecar of a killed run is still there: a new run deletes files that it uses.
+
+        One that was paused would never end, so it is killed.
+        """
         for name in self.replica_names():
-            if is_in_use(self.replica(name) / "data"):
+            data = self.replica(name) / "data"
+            if is_in_use(data):
+                _kill_if_paused(data)
+            if is_in_use(data):
                 raise IdentityRefused(
                     f"{name} of the last run has not ended yet - {self.path}", "try again in a moment"
                 )
@@ -499,6 +509,17 @@ class RunDirectory:
         for name in names:
             for left in self.path.glob(f"r[0-9]*/{name}"):
                 remove_tree(left)
+
+
+def _kill_if_paused(data: Path) -> None:
+    """Kill the sidecar that has claimed a replica's directory if it is stopped, and give it a moment to let go."""
+    lock = os.path.realpath(data / DATA_LOCK_NAME)
+    for process in psutil.process_iter():
+        with contextlib.suppress(psutil.Error):  # it is gone, or somebody else's
+            is_paused = process.status() == psutil.STATUS_STOPPED and "sidecar" in process.cmdline()
+            if is_paused and any(file.path == lock for file in process.open_files()):
+                process.kill()
+                process.wait(KILL_SECONDS_MAX)
 
 
 def _epoch(data: Path) -> int:
