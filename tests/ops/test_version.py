@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
@@ -9,7 +10,15 @@ from tests.storage.made import made
 from tests.storage.spoiling import BALLOT, IDENTITY, value
 
 from outlive.consensus.core import Persist
-from outlive.ops.version import Stopped, Version, most_alike, replace_project, requests_at_stake, share_agreed_snapshot
+from outlive.ops.version import (
+    Stopped,
+    Version,
+    keep_file_times,
+    most_alike,
+    replace_project,
+    requests_at_stake,
+    share_agreed_snapshot,
+)
 from outlive.replica.difference import Difference
 from outlive.replica.misread import FILE_NAME, KeptMisread, Misread
 from outlive.replica.place import Place
@@ -165,3 +174,15 @@ def test_a_working_directory_gets_new_hidden_files_unless_the_service_has_writte
         place.prepare()
     assert [(home / "place" / ".output" / "app").read_text() for home in homes] == ["newer", "old"]
     assert (tmp_path / "r2" / "place" / "db").exists()
+
+
+def test_a_file_keeps_its_time_as_long_as_it_has_the_same_contents(tmp_path: Path) -> None:
+    copies = {"project": {"same": "a", "changed": "a"}, "draft": {"same": "a", "changed": "b", "new": "a"}}
+    for time, (copy, files) in enumerate(copies.items(), 1):
+        (tmp_path / copy / "static").mkdir(parents=True)
+        for name, contents in files.items():
+            (tmp_path / copy / "static" / name).write_text(contents)
+            os.utime(tmp_path / copy / "static" / name, (time, time))
+    keep_file_times(tmp_path / "project", tmp_path / "draft")
+    times = {file.name: file.stat().st_mtime for file in (tmp_path / "draft" / "static").iterdir()}
+    assert times == {"same": 1, "changed": 2, "new": 2}

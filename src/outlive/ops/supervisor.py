@@ -37,7 +37,7 @@ from outlive.ops.mounts import HOME, OWN, may_mount
 from outlive.ops.ports import HOST, PortPlan, ReplicaPorts
 from outlive.ops.project import Project
 from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo
-from outlive.ops.version import Version, replace_project, where_parted
+from outlive.ops.version import Version, keep_file_times, replace_project, where_parted
 from outlive.ops.view import Display
 from outlive.ops.waiting import Waiting
 from outlive.replica.processes import processes_of
@@ -85,6 +85,7 @@ class Supervisor:
         self._unchecked = ""
         """The warning for a cross-check that came to no result."""
         self._cluster = self._admit(cluster, version, keep_log=keep_log)
+        keep_file_times(directory.project, draft)
         replace_project(directory.project, draft, map(directory.replica, directory.replica_names()))
         self._shared_port = ports.reserve(plan.front)
         self._front = plan.front
