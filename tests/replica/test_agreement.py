@@ -414,7 +414,7 @@ def test_the_last_answer_of_an_idle_cluster_is_kept_when_other_fields_are_ignore
     crowd.pass_time(2 * limits.ANSWERS_SYNC_SECONDS)
     one.kind = b"another kind ..."
     one.restart()
-    assert one.agreement.recalled == 1
+    assert one.agreement._ledger.last == 1
 
 
 def test_a_copy_knows_of_its_answers_that_a_snapshot_would_pass_over_unagreed(crowd: Crowd) -> None:

@@ -301,7 +301,7 @@ async def test_the_answer_of_a_contract_service_survives_a_kill_right_after_it(t
     three.views[ONE].agreement.in_contract_state = True
     three.answer(ONE, 1)
     killed = three.views.pop(ONE)
-    assert three.start(ONE, first_life=False).agreement.recalled == 1
+    assert three.start(ONE, first_life=False).recalled.until == 1
     killed.close()
 
 

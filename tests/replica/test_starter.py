@@ -25,9 +25,9 @@ from outlive import limits
 from outlive.errors import Misuse
 from outlive.replica.agreement import WrongAnswer
 from outlive.replica.answers import UNKNOWN, AnswerDigest, to_request
-from outlive.replica.apply import OUTCOME_FORGOTTEN
+from outlive.replica.apply import OUTCOME_FORGOTTEN, Applied
 from outlive.replica.majority import Trouble
-from outlive.replica.notes import Resume, SetAside, Unrepeatable
+from outlive.replica.notes import Report, Resume, SetAside, Unrepeatable
 from outlive.replica.starter import StateMode
 from outlive.types import NOOP, Outcome, ReplicaId
 
@@ -273,11 +273,29 @@ async def test_a_contract_service_does_not_keep_what_it_answered_in_an_earlier_l
     for index in (1, 2, 3):
         answer = AnswerDigest()(Outcome(200, b"", b"%d" % index))
         agreement._ledger.put(index, UNKNOWN if excused else to_request(command(index).request_id, answer))
-    agreement.recalled = agreement.agreed = 3
+    contract.majority.recalled.until = agreement.agreed = 3
     contract.majority.rulings.tell(SetAside(2, has_retrial=True))
     contract.run()
     await contract.ready(4)
     assert contract.tiny.bodies() == [b"1", b"3"]
+
+
+async def test_a_contract_service_does_not_keep_what_is_set_aside_while_the_log_is_passed_over(contract: Copy) -> None:
+    last = 3 * limits.DELIVERY_SLOTS_MAX
+    contract.tiny.answer = saves_its_index(contract, first=last)
+
+    def forget() -> None:
+        contract.tiny.answer = saves_its_index(contract)
+
+    def rule_early(applied: Applied) -> None:
+        if applied.index == 1 and applied.outcome == OUTCOME_FORGOTTEN:
+            contract.majority.rulings.tell(Report(last, ReplicaId(1), b"", "ended", {}, b""))
+
+    contract.process.forget, contract.applier.on_applied = forget, rule_early
+    contract.deliver(*range(1, last + 1))
+    contract.run()
+    await contract.ready(last + 1)
+    assert contract.tiny.bodies() == [b"%d" % name for name in range(1, last)]
 
 
 async def test_a_contract_service_without_a_snapshot_executes_the_log_from_its_beginning(contract: Copy) -> None:

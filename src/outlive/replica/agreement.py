@@ -145,8 +145,6 @@ class Agreement:
         """Tells which fields this copy's digests leave out."""
         self._ledger = ledger
         """Agreed digests up to `agreed`, this copy's own after that."""
-        self.recalled = ledger.last
-        """The last answer that this replica still knew of when it was started."""
         self._scanning: tuple[WrongAnswer, Index] | None = None
         """While a wrong copy executes on to find more to leave out: its first wrong answer, and where it stops."""
         self._differs_at: Index = 0

@@ -37,6 +37,7 @@ from outlive.replica.kept_ledger import KeptLedger, cut_file
 from outlive.replica.letters import Letter, letter, request_line
 from outlive.replica.notes import FOR_EVER, LogAhead, Unrepeatable
 from outlive.replica.peers import PeerChannel
+from outlive.replica.recalled import Recalled
 from outlive.replica.retrials import IN_A_REPLAY
 from outlive.replica.rulings import Rulings
 from outlive.replica.sessions import SessionTable, Verdict
@@ -141,6 +142,7 @@ class Majority:
         self.ahead = LogAhead(ordering)
         directory.mkdir(exist_ok=True)
         ledger = KeptLedger(directory / _LEDGER, self.digest_of.kind, first_life=options.first_life)
+        self.recalled = Recalled(directory, ledger.last)
         self.agreement = Agreement(me, channel, self.ahead, now_ms, ledger, wait=options.wait)
         self.rulings = Rulings(me, ordering, self.ahead, self.agreement, directory / _REPORTS, new_id)
         self.histories = Histories(me, lambda: self.ahead.electorate, self._settled, _parted)
@@ -360,7 +362,7 @@ class Majority:
         agreement = self.agreement
         # An earlier life got as far as `recalled`. The log is being read, so the ruling stands at `known`.
         # The ledger alone won't do: it forgets an answer that was excused.
-        passed_before_the_ruling = index <= agreement.recalled and agreement.recalled < self.ahead.known
+        passed_before_the_ruling = index <= self.recalled.until < self.ahead.known
         if agreement.in_contract_state and (passed_before_the_ruling or agreement.has_answer(index)):
             self.wrong.set(index)  # an earlier life may have executed it, and such a service has kept that
         self._begin_again(index, SET_ASIDE)

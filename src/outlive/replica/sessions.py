@@ -41,7 +41,7 @@ class Session(msgspec.Struct, frozen=True, array_like=True, gc=False):
     fingerprint: bytes
     outcome: Outcome
     weight: int
-    """By which it is forgotten: the same at every copy."""
+    """By which it is forgotten: the same at every copy, but less at one that has lost the answer."""
 
 
 class Verdict(NamedTuple):

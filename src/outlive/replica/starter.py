@@ -83,6 +83,8 @@ class Starter:
         self._majority = applier.majority
         self._lane = lane
         self._restorer = restorer
+        if mode == "contract":
+            self._majority.recalled.keep()
 
     def begin_again(self) -> None:
         """Start over from the newest snapshot, for it leads further than going on; say it again until it helped."""
@@ -97,7 +99,8 @@ class Starter:
         self.overtaken.clear()
         self._choosing = True
         try:
-            return await self._position()
+            if is_placed := await self._position():
+                self._majority.recalled.drop()
         except RestoreFailed as error:
             if isinstance(error, PassedOver):
                 log.info("snapshot passed over", why=str(error))
@@ -107,6 +110,7 @@ class Starter:
             return False
         finally:
             self._choosing = False
+        return is_placed
 
     async def _position(self) -> bool:
         if self._restorer is None and (base := self._ordering.base.index):
@@ -124,7 +128,7 @@ class Starter:
 
     async def _go_on(self, last: Index, snapshot: Snapshot | None) -> bool:
         """Go on after `last`, up to where a `contract` service says it got, unless it holds something else."""
-        known = max(self._applier.applied, self._majority.agreement.recalled)
+        known = max(self._applier.applied, self._majority.recalled.until)
         is_behind = snapshot is not None and self._applier.point < snapshot.slot  # not by index: a slot may be empty
         if is_behind or self._applier.applied > last or self._majority.agreement.differs:
             await self._remember(snapshot)
@@ -134,12 +138,13 @@ class Starter:
         if not await self._log_reaches(last):
             return False
         self._suspect_interrupted(last)
-        if self._is_wrong(last, known):
-            await self._rebuild(snapshot)
-            return True
-        self._majority.mark_sound_until(last)  # the service has not kept what was in doubt
-        while not self._applier.assume_applied(last):
+        # Asked at each step: a ruling that comes meanwhile rebuilds only a copy whose applier has got to the command.
+        while not self._is_wrong(last, known):
+            self._majority.mark_sound_until(last)  # the service has not kept what was in doubt
+            if self._applier.assume_applied(last):
+                return True
             await asyncio.sleep(0)
+        await self._rebuild(snapshot)
         return True
 
     async def _log_reaches(self, last: Index) -> bool:
