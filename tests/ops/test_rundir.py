@@ -407,3 +407,15 @@ def test_the_way_back_leads_past_a_version_that_never_came_up(tmp_path: Path, th
     assert not directory.kept_earlier
     directory.admit(cluster, Version([third], {}))
     assert (directory.kept, directory.kept_earlier) == (tmp_path / "before-2", named and tmp_path / named)
+
+
+def test_a_rollback_that_is_refused_is_told_of_its_own_ways_out(tmp_path: Path) -> None:
+    """A version whose writes were refused takes no last snapshot."""
+    directory, one = RunDirectory(tmp_path), Version(["one"], {})
+    cluster = directory.admit(with_a_snapshot(directory, one), Version(["two"], {}))
+    with closing(LmdbStore(*directory.stopped(cluster)[0])) as store:
+        store.commit([Persist(1, BALLOT, [(2, value(2))], 2)])
+    with pytest.raises(IdentityRefused, match=r"this is a rollback: .* --keep-log .*before-1, which lacks"):
+        directory.admit(cluster, one)
+    with pytest.raises(IdentityRefused, match="have the old version take a last snapshot"):
+        directory.admit(cluster, Version(["three"], {}))

@@ -279,7 +279,7 @@ class RunDirectory:
             change = cluster.versions[0].change_to(version)
             self._refuse_if_lacking(cluster, change, ignored, way_back)
             self._refuse_if_doubted(cluster, change, version)
-            self._refuse_if_at_stake(cluster, change)
+            self._refuse_if_at_stake(cluster, change, version)
             self._refuse_if_unmigrated(cluster, version)
             if (earlier := self._earlier_version(cluster)) not in (None, version.digest):
                 self.kept_earlier = self._left_by(cluster, earlier)
@@ -356,17 +356,26 @@ class RunDirectory:
             return False
         return all(one.held() and one.held()[0].slot == one.log_start() for one in self.stopped(cluster))
 
-    def _refuse_if_at_stake(self, cluster: ClusterInfo, change: str) -> None:
+    def _refuse_if_at_stake(self, cluster: ClusterInfo, change: str, version: Version) -> None:
         """Raise IdentityRefused unless snapshots stand for all of the log."""
         replicas = self.stopped(cluster)
         if requests := requests_at_stake(replicas):
             bare = [replica.name for replica in replicas if not replica.snapshot()]
             change += f", {' and '.join(bare)} has no sound snapshot" if 0 < len(bare) < len(replicas) else ""
+            left = self._left_by(cluster, version.digest)
+            rollback = (
+                "this is a rollback: if this version answers and stores alike what the last one has executed, add"
+                " --keep-log (writes that Outlive refused don't count; drop their dead letter afterwards); else have"
+                f" the last one take a last snapshot, or use --data-dir {left}, which lacks the writes since"
+            )
+            deploy = (
+                "if it answers and stores them alike, failed ones too, add --keep-log; else have the old version take a"
+                " last snapshot (docs/operations.md, A deploy, also if it has no snapshots yet); --fresh drops them"
+            )
             raise IdentityRefused(
                 f"{change}, and what was asked since (commands: {requests}) would be executed again by other rules:"
                 f" answered writes could vanish - {self.path}",
-                "if it answers and stores them alike, failed ones too, add --keep-log; else have the old version take a"
-                " last snapshot (docs/operations.md, A deploy, also if it has no snapshots yet); --fresh drops them",
+                rollback if left else deploy,
             )
 
     def _refuse_if_unmigrated(self, cluster: ClusterInfo, version: Version) -> None:
