@@ -177,12 +177,10 @@ def test_a_working_directory_gets_new_hidden_files_unless_the_service_has_writte
 
 
 def test_a_file_keeps_its_time_as_long_as_it_has_the_same_contents(tmp_path: Path) -> None:
-    copies = {"project": {"same": "a", "changed": "a"}, "draft": {"same": "a", "changed": "b", "new": "a"}}
-    for time, (copy, files) in enumerate(copies.items(), 1):
-        (tmp_path / copy / "static").mkdir(parents=True)
+    known: dict[str, int] = {}
+    for time, files in enumerate(({"same": "a", "changed": "a"}, {"same": "a", "changed": "b", "new": "a"}), 1):
         for name, contents in files.items():
-            (tmp_path / copy / "static" / name).write_text(contents)
-            os.utime(tmp_path / copy / "static" / name, (time, time))
-    keep_file_times(tmp_path / "project", tmp_path / "draft")
-    times = {file.name: file.stat().st_mtime for file in (tmp_path / "draft" / "static").iterdir()}
-    assert times == {"same": 1, "changed": 2, "new": 2}
+            (tmp_path / name).write_text(contents)
+            os.utime(tmp_path / name, (time, time))
+        known = keep_file_times(tmp_path, Version([], files | {"empty/": "empty"}), known)
+    assert {file.name: file.stat().st_mtime for file in tmp_path.iterdir()} == {"same": 1, "changed": 2, "new": 2}

@@ -95,6 +95,8 @@ class ClusterInfo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The fields that told whose an Idempotency-Key was then; None before that."""
     restore_settings: list[str] = []
     """Those that said when and how it was given a snapshot then."""
+    file_times: dict[str, int] = {}
+    """By digest and name, the times that the copies saw on the project's files."""
 
 
 class RunDirectory:

@@ -85,7 +85,7 @@ class Supervisor:
         self._unchecked = ""
         """The warning for a cross-check that came to no result."""
         self._cluster = self._admit(cluster, version, keep_log=keep_log)
-        keep_file_times(directory.project, draft)
+        self._file_times = {} if files else keep_file_times(draft, version, cluster.file_times)
         replace_project(directory.project, draft, map(directory.replica, directory.replica_names()))
         self._shared_port = ports.reserve(plan.front)
         self._front = plan.front
@@ -339,6 +339,7 @@ class Supervisor:
         now = msgspec.structs.replace(
             before, founded=founded, joined=joined, snapshots_doubted=doubted, may_have_migrated=migrated
         )
+        now = msgspec.structs.replace(now, file_times=self._file_times)
         if any(row["state"] == "ready" for row in rows):
             run = self._run
             now = msgspec.structs.replace(now, contract=run.state == "contract", key_scope=run.http.key_scope)

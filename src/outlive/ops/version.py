@@ -9,21 +9,19 @@ for all of the log, it is dropped, since a newcomer, or a copy whose snapshot fa
 from __future__ import annotations
 
 import contextlib
-import filecmp
 import hashlib
 import itertools
 import os
 import shlex
 import shutil
-import stat
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 
 from outlive.consensus.core import Persist
-from outlive.durable import empty_directory, fsync_path, remove_tree, walk
+from outlive.durable import empty_directory, fsync_path, remove_tree
 from outlive.errors import StorageBroken
 from outlive.ordering import Delivered
 from outlive.ordering.history import History
@@ -225,19 +223,19 @@ def drop_place(home: Path, old_project: Path, *, contract: bool) -> str:
     return f"the service wrote {strays[0]} to its working directory, so it is rebuilt; its old state is in {kept}"
 
 
-def keep_file_times(project: Path, draft: Path) -> None:
-    """Give the files of a new copy of the project their times in the last one, where their contents are the same.
+def keep_file_times(draft: Path, version: Version, known: Mapping[str, int]) -> dict[str, int]:
+    """Give the files in a copy of the project the times that are `known` for their contents; return all their times.
 
     A checkout changes times, and no version. But an answer that sends a file has them in its ETag and Last-Modified, so
-    a replay would differ from what was agreed.
+    a replay would differ from what was agreed. The last copy can't tell them: a backup of it may have new ones too.
     """
-    for new in walk(draft):
-        old = project / new.relative_to(draft)
-        with contextlib.suppress(OSError):  # it is a new file; or the old one can't be read, and is about to go
-            was, now = old.lstat(), new.lstat()
-            is_touched = stat.S_ISREG(was.st_mode) and stat.S_ISREG(now.st_mode) and was.st_mtime_ns != now.st_mtime_ns
-            if is_touched and filecmp.cmp(old, new, shallow=False):
-                os.utime(new, ns=(now.st_atime_ns, was.st_mtime_ns))
+    times = {}
+    for name, digest in version.files.items():
+        file, key = draft / name, f"{digest} {name}"
+        if file.is_file() and not file.is_symlink():
+            times[key] = known.get(key, file.stat().st_mtime_ns)
+            os.utime(file, ns=(times[key], times[key]))
+    return times
 
 
 def replace_project(project: Path, draft: Path, homes: Iterable[Path]) -> None:
