@@ -45,6 +45,15 @@ def test_what_ends_here_is_left_out() -> None:
     )
 
 
+@pytest.mark.parametrize(
+    ("ranges", "kept"), [(b"bytes=0-9", True), (b"bytes=0-9,20-29", False), (b"bytes=0-9\r\nRange: bytes=20-29", False)]
+)
+def test_what_every_copy_executes_asks_for_one_range_at_most(ranges: bytes, kept: bool) -> None:
+    request = parsed(b"GET / HTTP/1.1\r\nHost: a\r\nRange: %b\r\n\r\n" % ranges)
+    assert b"Range" in canonical_call(request, VIA).head
+    assert (b"Range" in canonical_call(request, VIA, everywhere=True).head) == kept
+
+
 def test_what_every_copy_executes_asks_for_no_compression() -> None:
     request = parsed(b"POST / HTTP/1.1\r\nHost: a\r\nAccept-Encoding: gzip\r\nContent-Length: 0\r\n\r\n")
     assert b"Accept-Encoding: gzip\r\n" in canonical_call(request, VIA).head

@@ -31,7 +31,7 @@ def canonical_call(request: Request, pseudonym: bytes, *, everywhere: bool = Fal
     head = b"%b %b HTTP/1.1\r\n%b%bVia: 1.%d %b\r\n" % (
         request.method,
         request.target,
-        field_lines(fields, _LEFT_OUT_EVERYWHERE if everywhere else _LEFT_OUT, INTERNAL),
+        field_lines(fields, _left_out_everywhere(request) if everywhere else _LEFT_OUT, INTERNAL),
         _forwarded_for(request),
         version,
         pseudonym,
@@ -49,6 +49,12 @@ def delivery_bytes(call_head: bytes, injected: bytes, body: bytes) -> bytes:
 def read_bytes(call_head: bytes, index: int, body: bytes) -> bytes:
     """Return the bytes of a read, for a service that has executed the log up to `index`."""
     return delivery_bytes(call_head, b"Outlive-Index: %d\r\nlog-index: %d\r\n" % (index, index), body)
+
+
+def _left_out_everywhere(request: Request) -> frozenset[bytes]:
+    """Several ranges come with a random boundary, which no two copies share. A server may send the whole instead."""
+    several_ranges = b"range" in request.values and b"," in (request.get(b"range") or b"")
+    return _LEFT_OUT_EVERYWHERE | {b"range"} if several_ranges else _LEFT_OUT_EVERYWHERE
 
 
 def _forwarded_for(request: Request) -> bytes:
