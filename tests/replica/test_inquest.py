@@ -99,6 +99,19 @@ async def test_a_command_is_named_after_which_the_service_ends_in_good_order(cop
     assert (fatal.index, fatal.cause) == (2, "ends later")
 
 
+async def test_passed_calls_are_held_back_while_the_service_rests(copy: Copy) -> None:
+    """One that ends the service once a write is in would have that write blamed."""
+    copy.tiny.answer = ends_later(copy, b"1", 0.03)
+    copy.deliver(1)
+    copy.run()
+    await begins(copy, 3)
+    await until(lambda: copy.applier.running)
+    assert copy.applier.is_trying
+    copy.majority.rulings.tell(SetAside(1, has_retrial=True))
+    await copy.ready(2)
+    assert not copy.applier.is_trying
+
+
 async def test_whoever_kills_the_service_as_soon_as_it_is_up_has_no_command_blamed(copy: Copy) -> None:
     """As a read does that its clients send again and again."""
     copy.deliver(1, 2, 3)

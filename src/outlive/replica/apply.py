@@ -274,8 +274,8 @@ class Applier:
 
     @property
     def is_trying(self) -> bool:
-        """Whether a command is in question. Streams and passed calls are refused, or they might cause a silence."""
-        return self.majority.rulings.in_question or self.applied < self.alone_until
+        """Whether a command is in question. Streams and passed calls are refused, or it might get their blame."""
+        return self.majority.rulings.in_question or self.applied < self.alone_until or self.until != FOR_EVER
 
     @property
     def last_sent(self) -> Index:
