@@ -161,9 +161,15 @@ class Lives:
         """Say whether one has ended, or is just about to: its connections close before anybody hears of it."""
         stats = {pid: _read_stat(file) for pid, file in self._stat_files.items()}
         replaced = any(stats[pid][_STACK] != stack for pid, stack in self._stacks.items())
-        if replaced or self._has_lost_socket():
+        if replaced:
             self.end()
+        self.end_if_socket_lost()
         return self.ended.is_set() or any(map(_is_dying, stats.values()))
+
+    def end_if_socket_lost(self) -> None:
+        """Take them for ended if they have closed a listening socket. No event tells of that."""
+        if self._has_lost_socket():
+            self.end()
 
     def _has_lost_socket(self) -> bool:
         """Say whether none of them holds a socket any more. A launcher may close its own copy, and that is no end."""

@@ -240,7 +240,7 @@ class ChildService:
 
     async def wait_listening(self) -> None:
         """Start the process if it does not run; return once it is ready."""
-        if self._process is None or self._lives.ended.is_set():
+        if self._process is None or self._lives.any_dying():
             await self.start_fresh()
 
     async def has_ended(self) -> bool:
@@ -275,11 +275,16 @@ class ChildService:
         return has_late_sibling(self._listeners, self._up_at + limits.WORKERS_START_SECONDS)
 
     async def wait_ended(self) -> None:
-        """Return once the process has died, or another that held the service's socket. Looks for workers meanwhile."""
+        """Return once the process has died, or another that held the service's socket, or that socket is closed.
+
+        Looks for workers meanwhile.
+        """
         lives, seen = self._lives, deque[set[int | str]](maxlen=2)
-        while self.watches_late_workers and self._process is not None and not lives.ended.is_set():
+        while self._by_requests and self._process is not None and not lives.ended.is_set():
             with contextlib.suppress(OSError):  # descriptors may have run out: the next look tries again
-                seen.append(await self._watch_late_workers(lives, seen))
+                lives.end_if_socket_lost()
+                if self.watches_late_workers:
+                    seen.append(await self._watch_late_workers(lives, seen))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LATE_WORKER_SECONDS):
                     await lives.ended.wait()
