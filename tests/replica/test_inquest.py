@@ -99,7 +99,7 @@ async def test_a_command_is_named_after_which_the_service_ends_in_good_order(cop
     assert (fatal.index, fatal.cause) == (2, "ends later")
 
 
-async def test_passed_calls_are_held_back_while_the_service_rests(copy: Copy) -> None:
+async def test_passed_calls_are_refused_while_the_service_rests(copy: Copy) -> None:
     """One that ends the service once a write is in would have that write blamed."""
     copy.tiny.answer = ends_later(copy, b"1", 0.03)
     copy.deliver(1)

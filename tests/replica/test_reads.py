@@ -464,6 +464,10 @@ async def test_what_is_said_of_a_passed_call_without_an_answer(
     copy.take(ReadMode.PASS, call=passed, seconds=-1)
     copy.reads.sweep(ready=True)
     assert (await copy.replied(2)).outcome == late
+    copy.applier.alone_until = 1
+    copy.take(ReadMode.PASS, call=passed, seconds=-1)
+    copy.reads.sweep(ready=True)
+    assert (await copy.replied(3)).outcome == SERVICE_DOWN, "it was never sent, since a command is in question"
 
 
 # --- contract: reads take turns with writes --------------------------------------------------------------------------

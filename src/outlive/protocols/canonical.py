@@ -5,6 +5,7 @@ that only Outlive sets are left out; Content-Length is what the body measures, X
 Via of us, and the Max-Forwards of OPTIONS counts down (RFC 9110 §7.6.2).
 
 What every copy executes asks for no compression: gzip writes the time into its answers, and some put chance there.
+Nor does it ask for several ranges.
 """
 
 from __future__ import annotations

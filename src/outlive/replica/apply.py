@@ -274,7 +274,7 @@ class Applier:
 
     @property
     def is_trying(self) -> bool:
-        """Whether a command is in question. Streams and passed calls are refused, or it might get their blame."""
+        """Whether a command is in question. Streams and passed calls are not sent, or it might get their blame."""
         return self.majority.rulings.in_question or self.applied < self.alone_until or self.until != FOR_EVER
 
     @property

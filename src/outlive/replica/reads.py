@@ -9,7 +9,7 @@ A read may have seen writes that not all copies answer alike, and that may yet b
 majority agrees on them, unless the client takes a stale one.
 
 A passed call may wait for reads and commands that the service makes through the front door meanwhile. So it has
-connections of its own, takes no turns, and may have changed something when its answer fails to come. It is refused
+connections of its own, takes no turns, and may have changed something when its answer fails to come. It is not sent
 while a command is in question: that is tried alone, or a call that takes long could be what makes it fail. For the
 same reason the copy that tries it serves no stale reads meanwhile; others it refuses anyway, since it is not ready.
 """
@@ -202,6 +202,8 @@ class Reads:
     def _too_late(self, read: Read) -> Outcome:
         if read.point == NO_POINT:
             return NO_QUORUM
+        if read.mode is ReadMode.PASS and read in self._parked:
+            return _down(read).outcome
         if not read.harmless:
             return PASS_UNKNOWN
         streams = read not in self._parked and _WANTS_EVENTS.search(read.call.head)
