@@ -177,12 +177,28 @@ def test_a_hook_can_tell_that_its_input_was_cut_short(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("code", "why"),
-    [("print('half'); raise SystemExit(3)", "ended with 3"), (TAKES_LONG, "ended with -9")],
+    [("print('half'); raise SystemExit(3)", "ended with 3"), (TAKES_LONG, "takes longer than 0.5 s")],
 )
 def test_a_hook_that_fails_gives_no_state(tmp_path: Path, code: str, why: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "CAPTURE_SECONDS_MAX", 0.5 if code == TAKES_LONG else 60)
     with pytest.raises(Misbehaviour, match=why):
         captured(hooks(code, WRITE, tmp_path))
+
+
+@pytest.mark.parametrize("own_session", [False, True])
+def test_a_hook_fails_in_time_if_a_child_holds_its_pipe(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, own_session: bool
+) -> None:
+    """The hook itself ends well, but the state may be cut short."""
+    monkeypatch.setattr(limits, "CAPTURE_SECONDS_MAX", 0.5)
+    code = f"import subprocess; subprocess.Popen(['sleep', '20'], start_new_session={own_session}); print('half')"
+    try:
+        with pytest.raises(Misbehaviour, match="takes longer than"):
+            captured(hooks(code, code, tmp_path))
+        with pytest.raises(Misbehaviour, match="takes longer than"):
+            restore(hooks(code, code, tmp_path), STATE * 10)
+    finally:
+        processes_of(tmp_path).kill()
 
 
 def test_a_hook_that_does_not_read_has_failed(tmp_path: Path) -> None:

@@ -18,12 +18,12 @@ import contextlib
 import errno
 import http.client
 import os
+import select
 import shutil
 import signal
 import stat
 import subprocess
 import tarfile
-import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path, PurePosixPath
@@ -162,8 +162,8 @@ class CommandDriver:
     """Hooks of the operator: `capture_command` writes the state to its standard output, `restore_command` reads it.
 
     Both run in `directory`, by default ours, and get `env`; the latter also OUTLIVE_SNAPSHOT_BYTES, by which it can
-    tell an input that was cut short. Exit code 0 means success. A hook that takes too long is killed, with whatever it
-    started.
+    tell an input that was cut short. Exit code 0 means success. A hook that takes too long is killed, with its
+    process group.
 
     Hooks are among the service's `processes`, which are killed before it starts. A hook that outlived its sidecar would
     put an old state into the next service.
@@ -190,22 +190,26 @@ class CommandDriver:
 
     def capture(self, sink: Sink) -> None:
         """Write what the hook prints to `sink`."""
-        with self._running(self._capture_command, self._env, subprocess.DEVNULL, subprocess.PIPE) as process:
+        deadline = Deadline()
+        with self._running(self._capture_command, self._env, subprocess.DEVNULL, subprocess.PIPE, deadline) as process:
             assert process.stdout is not None
-            while piece := process.stdout.read(PIECE_BYTES):
+            while piece := os.read(_once_ready(process.stdout, select.POLLIN, deadline), PIECE_BYTES):
                 sink.write(piece)
 
     def restore(self, size: int, pieces: Iterator[bytes]) -> None:
         """Feed the hook."""
-        env = self._env | {"OUTLIVE_SNAPSHOT_BYTES": str(size)}
-        with self._running(self._restore_command, env, subprocess.PIPE, subprocess.DEVNULL) as process:
+        env, deadline = self._env | {"OUTLIVE_SNAPSHOT_BYTES": str(size)}, Deadline()
+        with self._running(self._restore_command, env, subprocess.PIPE, subprocess.DEVNULL, deadline) as process:
             assert process.stdin is not None
+            os.set_blocking(process.stdin.fileno(), False)
             try:
-                with process.stdin as stdin:
-                    for piece in pieces:
-                        stdin.write(piece)
+                for piece in pieces:
+                    rest = memoryview(piece)
+                    while rest:
+                        rest = rest[os.write(_once_ready(process.stdin, select.POLLOUT, deadline), rest) :]
             except BrokenPipeError as error:
                 raise Misbehaviour(f"hook {self._restore_command[0]!r} did not read all of the state") from error
+            process.stdin.close()
 
     def _enter(self) -> None:
         """Run in the hook, between fork and exec."""
@@ -214,7 +218,7 @@ class CommandDriver:
 
     @contextlib.contextmanager
     def _running(
-        self, command: list[str], env: Mapping[str, str], stdin: int, stdout: int
+        self, command: list[str], env: Mapping[str, str], stdin: int, stdout: int, deadline: Deadline
     ) -> Iterator[subprocess.Popen[bytes]]:
         """Run a hook and see to its end, good or bad."""
         try:
@@ -229,26 +233,32 @@ class CommandDriver:
             )
         except (OSError, subprocess.SubprocessError) as error:
             raise Misbehaviour(f"hook {command[0]!r} can't be started: {error}") from error
-        alarm = threading.Timer(limits.CAPTURE_SECONDS_MAX, _kill_group, (process.pid,))
-        alarm.start()
-        try:
-            yield process
-            if process.wait() != 0:
-                raise Misbehaviour(f"hook {command[0]!r} ended with {process.returncode}")
-        finally:
-            if process.poll() is None:
-                _kill_group(process.pid)
-            alarm.cancel()
-            process.wait()
-            for pipe in (process.stdin, process.stdout):
-                if pipe is not None:
-                    with contextlib.suppress(BrokenPipeError):
-                        pipe.close()
+        with process:
+            try:
+                yield process
+                while process.returncode is None:
+                    deadline.check()
+                    with contextlib.suppress(subprocess.TimeoutExpired):
+                        process.wait(deadline.left)
+            finally:
+                if process.returncode is None:
+                    with contextlib.suppress(ProcessLookupError):
+                        os.killpg(process.pid, signal.SIGKILL)
+        if process.returncode != 0:
+            raise Misbehaviour(f"hook {command[0]!r} ended with {process.returncode}")
 
 
-def _kill_group(pid: int) -> None:
-    with contextlib.suppress(ProcessLookupError):
-        os.killpg(pid, signal.SIGKILL)
+def _once_ready(pipe: IO[bytes], event: int, deadline: Deadline) -> int:
+    """Return the descriptor of a pipe that can be read or written. Raises `Misbehaviour` if that is too late.
+
+    To kill the hook would not do: a child in a session of its own may hold the other end for ever.
+    """
+    waiting = select.poll()
+    waiting.register(pipe, event)
+    while True:
+        deadline.check()
+        if waiting.poll(max(0, deadline.left) * 1000):
+            return pipe.fileno()
 
 
 # --- directory -------------------------------------------------------------------------------------------------------
