@@ -225,6 +225,7 @@ async def test_a_checkpoint_that_fails_holds_nobody_up(gated: Copy, gate: Gate, 
     await gated.ready(15)
     await until(lambda: gated.checkpoints.statistics().failed == 1)
     assert gated.checkpoints.statistics().why_failed == str(why)
+    assert 0 < gated.checkpoints.failed_at <= asyncio.get_running_loop().time()
     gate.fails = None
     gated.deliver(*range(16, 31))
     await gated.has_snapshot(20)

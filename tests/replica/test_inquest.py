@@ -236,7 +236,7 @@ async def test_streams_do_not_keep_a_hanging_command_that_got_503_from_being_lef
             writer.write(http(b"", 503 if request.body == b"1" else 200))
 
     copy.tiny.answer, copy.majority.believes_503 = answer, True
-    copy.recovery.has_passed_since = lambda time: streamed_at > time
+    copy.recovery.had_other_work_since = lambda time: streamed_at > time
     copy.deliver(1, 2)
     copy.run()
     try:

@@ -253,7 +253,7 @@ async def test_a_command_that_waited_behind_others_calls_is_not_set_aside(passin
     copy.tiny.answer = hang
     copy.run()
     await copy.ready()
-    copy.recovery.has_passed_since = lambda since: passing
+    copy.recovery.had_other_work_since = lambda since: passing
     if not passing:
         copy.pool.call(b"GET /slow HTTP/1.1\r\nHost: app\r\n\r\n", b"GET", lambda answer: None)
     copy.deliver(1)

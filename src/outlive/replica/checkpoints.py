@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
@@ -129,6 +130,8 @@ class Checkpoints:
         self.samples: Samples | None = None
         self.version = ""
         """Of the service: another one may have to migrate the state."""
+        self.failed_at = -math.inf
+        """When the last one failed, by the event loop's clock. The service may still be stuck in that export."""
         self._applier = applier
         self._agreement = applier.majority.agreement
         self._store = store
@@ -212,6 +215,7 @@ class Checkpoints:
                 log.info("checkpoint given up for a rebuild", index=facts.base.index, why=str(error))
                 return
             self._failed += 1
+            self.failed_at = asyncio.get_running_loop().time()
             self._why_failed = str(error)
             log.warning("checkpoint failed", index=facts.base.index, why=str(error))
             return

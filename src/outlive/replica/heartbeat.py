@@ -2,7 +2,7 @@
 
 That a connection is accepted proves little, for the kernel accepts it: a service that was stopped, or hangs, listens as
 before. So whoever asks wants to see the process act. Where it has a path that says whether it is ready, it is up once
-GET of that is answered with 2xx. From then on any status is a sign of life.
+GET of that is answered with 2xx. From then on the heartbeat takes any status for a sign of life.
 
 Any other service is told on a new connection that nothing more will come, and closes it if it lives. That is no
 request, so it changes nothing and stands in no access log. A service that never closes it (one on hypercorn) can't be

@@ -75,8 +75,8 @@ class Recovery:
         """Told that a call has taken others down with its connection, so that each needs its own."""
         self.on_service_failed: Callable[[], None] = lambda: None
         """Told that the service hangs, or has ended while it had no new command: something else may be the cause."""
-        self.has_passed_since: Callable[[float], bool] = lambda time: False
-        """Whether passed calls or streams have kept the service busy since then."""
+        self.had_other_work_since: Callable[[float], bool] = lambda time: False
+        """Whether passed calls, streams or an export may have kept the service busy since then."""
         self.can_be_emptied: Callable[[], bool] = lambda: False
         """Whether a `contract` service can begin anew without an operator."""
         self.why_rebuilt = ""
@@ -361,7 +361,7 @@ class Recovery:
             if failed.fate is Fate.SILENT:
                 since = max(self._lane.heard_at, began_at)
                 reading = self._pool.was_busy_since(since)
-                others = reading or self.has_passed_since(since) or self._applier.in_flight > 1
+                others = reading or self.had_other_work_since(since) or self._applier.in_flight > 1
                 why = self._name_if_agreed(failed.why, READS_HINT if reading else HANG_HINT)
                 self._distrust_index()
                 self._suspect("silent", alone=not others)

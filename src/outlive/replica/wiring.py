@@ -127,9 +127,7 @@ class Copy:
         self.recovery.on_single_use = self._keep_single_use
         if saving is not None and saving.read_back is not None:
             self.recovery.on_service_failed = saving.read_back.samples.fatal.service_failed
-        self.recovery.has_passed_since = lambda time: (
-            self.passes.was_busy_since(time) or self.tunnels.was_busy_since(time)
-        )
+        self.recovery.had_other_work_since = self._had_other_work_since
         self.heartbeat = self.recovery.heartbeat = Heartbeat(
             address, options.ready, self._sign_is_due, lambda: max(self.lane.heard_at, self.pool.heard_at)
         )
@@ -218,6 +216,11 @@ class Copy:
             self._single_use.touch()
         except OSError as error:
             log.warning("can't be kept", file=str(self._single_use), why=error.strerror)
+
+    def _had_other_work_since(self, time: float) -> bool:
+        """Say whether a passed call, a stream or an export may have kept the service busy."""
+        has_failed_export = self.checkpoints is not None and self.checkpoints.failed_at > time
+        return self.passes.was_busy_since(time) or self.tunnels.was_busy_since(time) or has_failed_export
 
     def _sign_is_due(self) -> bool:
         """Say whether the service is idle, or keeps a read waiting: nothing else would show that it hangs.
