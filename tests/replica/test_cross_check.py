@@ -139,6 +139,14 @@ async def test_a_start_that_fails_says_nothing_of_the_export(checked: Checked) -
     assert (report.result, report.difference) == ("not_restored", None)
 
 
+@pytest.mark.parametrize(("state", "result"), [(b"{}", "passed"), (b"broken", "not_restored")])
+async def test_a_snapshot_is_restored_even_if_no_write_has_succeeded(
+    checked: Checked, state: bytes, result: str
+) -> None:
+    checked.end = made(checked.store, 4, state, SessionTable().dump())
+    assert (await checked.report()).result == result
+
+
 async def test_the_paths_of_writes_that_succeeded_are_read_with_their_login(checked: Checked) -> None:
     kinds = kinds_of_writes(checked.end, checked.log)
     paths = (b"/orders", b"/orders/2/like", b"/orders/2")

@@ -82,7 +82,7 @@ def unchecked(report: DrillReport | None) -> str:
 
 
 def _has_passed_drill(replica: Stopped, version: str) -> bool:
-    """A log is cut only at a snapshot that a drill has tried, or at the old version's by a deploy."""
+    """As a rule a log starts at a snapshot that a drill has tried, or at the old version's after a deploy."""
     start = replica.log_start()
     return any(one.slot == start and one.manifest.version == version for one in replica.held())
 

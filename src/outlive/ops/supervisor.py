@@ -85,6 +85,8 @@ class Supervisor:
         self._unchecked = ""
         """The warning for a cross-check that came to no result."""
         self._cluster = self._admit(cluster, version, keep_log=keep_log)
+        self._recorded = directory.known_cluster()
+        """What the disk has of it. The cross-check may have added a doubt since."""
         self._file_times = {} if files else keep_file_times(draft, version, cluster.file_times)
         replace_project(directory.project, draft, map(directory.replica, directory.replica_names()))
         self._shared_port = ports.reserve(plan.front)
@@ -251,6 +253,7 @@ class Supervisor:
     def _record(self, members: list[int]) -> None:
         self._cluster = msgspec.structs.replace(self._cluster, members=sorted(members))
         self._directory.remember(self._cluster)
+        self._recorded = self._cluster
 
     def _supervise(self, child: Child) -> None:
         task = self._group.create_task(child.supervise())
@@ -344,10 +347,10 @@ class Supervisor:
             run = self._run
             now = msgspec.structs.replace(now, contract=run.state == "contract", key_scope=run.http.key_scope)
             now = msgspec.structs.replace(now, restore_settings=_restore_settings(run))
-        if now != before:
+        if now != self._recorded:
             try:
                 self._directory.remember(now)
-                self._cluster = now
+                self._cluster = self._recorded = now
             except OSError as error:  # a full disk must not end the run; the next poll tries again
                 self._display.note(f"can't write to {self._directory.path}: {error.strerror}")
 

@@ -53,7 +53,10 @@ async def cross_check(
     try:
         kinds = kinds_of_writes(end, log)
         await asyncio.to_thread(stand_in.find_nothing)
-        first = await _differing(stand_in, start, end, log, kinds) if kinds else {}
+        if not kinds:  # nothing to compare by, but the service may still refuse its own export
+            await stand_in.carry_on(end)
+            return DrillReport("passed")
+        first = await _differing(stand_in, start, end, log, kinds)
         # An answer that tells the time differs too, but not in the same way twice.
         second = await _differing(stand_in, start, end, log, kinds) if first else {}
     except NotRestored as error:
