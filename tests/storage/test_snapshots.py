@@ -198,6 +198,19 @@ def test_the_newest_two_are_kept(store: SnapshotStore, tmp_path: Path) -> None:
     assert len(files(tmp_path, WHOLE)) == 2
 
 
+@pytest.mark.parametrize("tried_first", [False, True])
+def test_of_two_where_the_log_starts_only_one_with_a_proof_is_trusted(store: SnapshotStore, tried_first: bool) -> None:
+    """Peers take that for a proof, and the other one may be of a copy that has parted."""
+    store.proven, store.log_start = 0, lambda: 1
+    first = made(store, 1, b"one")
+    assert store.trusted is first
+    second = made(store, 1, b"other")
+    assert not store.trusted
+    tried = first if tried_first else second
+    store.prove(1, tried.hash)
+    assert store.trusted is tried
+
+
 def test_the_last_that_is_proven_is_kept_and_the_one_in_a_drill(store: SnapshotStore) -> None:
     """However many are taken during a drill, peers can still fetch the one that it has proven."""
     store.proven, store.in_drill = 0, 2

@@ -28,7 +28,7 @@ class Offer(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """Some that its clients have sent since the last offer, see `samples`."""
     misread: Misread | None = None
     trusted: tuple[Slot, Index, int, bytes] = NO_SNAPSHOT
-    """Slot, index, size and hash of its newest snapshot that is proven."""
+    """Slot, index, size and hash of its newest snapshot that is proven, or where its log starts."""
     version: str = ""
     """Of its service."""
 

@@ -298,9 +298,10 @@ class SnapshotStore:
 
     @property
     def trusted(self) -> Snapshot | None:
-        """The newest that is proven. A restart forgets that, and leaves the one where the log starts as the best."""
-        start = self.log_start()
-        return next((one for one in self.held if self.is_proven(one.hash) or one.slot == start), None)
+        """The newest that is proven. A restart forgets that, and leaves the one where the log starts, if it is one."""
+        held, start = self.held, self.log_start()
+        at_start = [one for one in held if one.slot == start]
+        return next((one for one in held if self.is_proven(one.hash) or [one] == at_start), None)
 
     def is_proven(self, hash_: bytes) -> bool:
         """Say whether a drill has started a service from the snapshot with that hash, or there are no drills."""
