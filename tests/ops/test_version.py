@@ -139,6 +139,13 @@ def test_a_deploy_goes_on_from_the_state_that_most_have(tmp_path: Path) -> None:
     assert (source, [*parted], parted[replicas[0]].where) == (replicas[1], [replicas[0]], "/notes")
 
 
+def test_a_deploy_goes_on_from_the_latest_of_equal_snapshots(tmp_path: Path) -> None:
+    """Slots without commands may lie between them, and a log may start at the later one."""
+    replicas = three(tmp_path, *[(1, b"[]")] * 3)
+    made(SnapshotStore(tmp_path / "r3" / "snapshots", IDENTITY.cluster), 2, b"[]", index=1, cluster=IDENTITY.cluster)
+    assert most_alike(replicas, ()) == (replicas[2], {})
+
+
 def interrupt(path: Path) -> None:
     raise KeyboardInterrupt
 

@@ -3,7 +3,7 @@
     lock            held (flock) by the living supervisor, with its pid inside
     before-N/       a data directory of an earlier version of the service, as it was left; only the user deletes it
     project/        the project as it was when the run began: the files of the service (see `project`)
-    cluster.json    made once: the cluster's id, and what must not change under its log
+    cluster.json    the cluster's id, what must not change under its log, and what the last run has to tell the next
     run.json        how to reach the living run; stale when nobody holds the lock
     rI/             one replica: sidecar.toml, log (and log.1 before it), data/ of the sidecar, and of the service
                     place/, where it runs, and app/, its own directory
@@ -27,7 +27,7 @@ from typing import IO
 import msgspec
 import psutil
 
-from outlive.durable import fsync_path, remove_tree, replace_file
+from outlive.durable import fsync_path, remove_tree, replace_file, walk
 from outlive.errors import Broken, IdentityRefused, Misuse, NetworkRefused, StorageBroken
 from outlive.ops.version import (
     Stopped,
@@ -441,6 +441,8 @@ class RunDirectory:
                 shutil.copytree(replica.directory, to / replica.directory.relative_to(self.path))
             left_at = max(replica.last_request() for replica in replicas)
             RunDirectory(to).remember(msgspec.structs.replace(cluster, left_at=left_at))
+            for path in (*walk(to), to, self.path):  # the originals are about to go
+                fsync_path(path)
         except OSError as error:
             remove_tree(to)
             what = f"the logs of the version before can't be kept: {error} - {to}"

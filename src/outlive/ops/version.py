@@ -300,7 +300,8 @@ def most_alike(replicas: Sequence[Stopped], ignored: Sequence[str]) -> tuple[Sto
                 differing[one][other] = differing[other][one] = difference
         finally:
             remove_tree(room)  # it may be what has filled the disk
-    return min(differing.items(), key=lambda item: len(item[1]))
+    slots = {replica: snapshot.slot for replica, snapshot in held}  # a log may start at the latest of equal ones
+    return min(differing.items(), key=lambda item: (len(item[1]), -slots.get(item[0], 0)))
 
 
 def where_parted(replicas: Sequence[Stopped], ignored: Sequence[str]) -> dict[str, str]:
