@@ -10,6 +10,9 @@ from tests.services.harness import Services, kill_in_turn, node_modules, refused
 
 NOTES = 400
 """Of 1 kB each: four times what Express takes in one body."""
+WRITES_PER_KILL = 2
+"""json-server starts itself anew when two writes follow closely, as in a replay. On a busy machine it gets through six
+in about one try of four, and through fifteen hardly ever."""
 
 
 def test_a_snapshot_that_can_not_be_restored_costs_nothing(services: Services) -> None:
@@ -37,7 +40,7 @@ def test_json_server_as_its_readme_starts_it(services: Services) -> None:
     server = services.start(("npx", "json-server", "--watch", "db.json", "--port", "{port}"), project=project)
     kept: list[object] = []
     for name in ("r1", "r2", "r3", "nobody"):
-        if not all(write(server, f"{name} {number}", kept) for number in range(5)):
+        if not all(write(server, f"{name} {number}", kept) for number in range(WRITES_PER_KILL)):
             break
         if name != "nobody":
             server.kill(name, "app")
