@@ -13,6 +13,7 @@ from tests.storage.spoiling import BALLOT, value
 
 from outlive.consensus.core import Persist
 from outlive.errors import IdentityRefused, Misuse, NetworkRefused, StorageBroken
+from outlive.ops import rundir
 from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo
 from outlive.ops.version import Stopped, Version
 from outlive.replica.difference import Difference
@@ -419,3 +420,12 @@ def test_a_rollback_that_is_refused_is_told_of_its_own_ways_out(tmp_path: Path) 
         directory.admit(cluster, one)
     with pytest.raises(IdentityRefused, match="have the old version take a last snapshot"):
         directory.admit(cluster, Version(["three"], {}))
+
+
+def test_the_way_back_is_on_the_disk_before_the_log_is_dropped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    directory, synced, unsynced = RunDirectory(tmp_path), set[Path](), list[set[Path]]()
+    cluster, kept = with_a_snapshot(directory, Version(["one"], {})), tmp_path / "before-1"
+    monkeypatch.setattr(rundir, "fsync_path", synced.add)
+    monkeypatch.setattr(Stopped, "drop_log", lambda _: unsynced.append({tmp_path, kept, *kept.rglob("*")} - synced))
+    directory.admit(cluster, Version(["two"], {}))
+    assert unsynced == [set()]

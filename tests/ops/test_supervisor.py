@@ -67,6 +67,32 @@ def test_a_run_is_refused_if_the_last_one_had_a_contract_service(start: Callable
     assert "add --state contract, as before" in first.log.read_text()
 
 
+REFUSES_RESTORE = """
+import http.server, os
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(413 if self.command == "PUT" else 200)
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+    do_POST = do_PUT = do_GET
+http.server.HTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
+"""
+
+
+def test_a_doubt_that_the_cross_check_raises_at_a_restart_is_written_down(start: Callable[..., Running]) -> None:
+    """A later deploy is refused by that, even if its own check comes to no result."""
+    for is_restart in (False, True):
+        run = start("--replicas", "1", "--snapshot", "http", command=(sys.executable, "-c", REFUSES_RESTORE))
+        run.wait(all_in("ready"))
+        if not is_restart:
+            urllib.request.urlopen(run.directory.living().url, b"", START_SECONDS_MAX).close()
+        run.process.send_signal(signal.SIGTERM)
+        assert run.process.wait(30) == 0
+        cluster = run.directory.known_cluster()
+        assert cluster is not None
+        assert cluster.snapshots_doubted == is_restart
+
+
 def test_clients_who_come_before_a_replica_is_ready_are_served_once_one_is(start: Callable[..., Running]) -> None:
     late = ["sh", "-c", f"sleep 2; exec {' '.join(SERVICE)}"]
     run = start("--replicas", "2", command=late)

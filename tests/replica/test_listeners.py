@@ -15,7 +15,6 @@ from structlog.testing import capture_logs
 from tests.replica.parts import free_address, until
 from tests.replica.test_service import LISTEN, no_descriptors_left, nothing
 
-from outlive.replica.heartbeat import listens
 from outlive.replica.listeners import Lives, listening, siblings, sockets_at
 from outlive.replica.place import Place
 from outlive.replica.processes import processes_of
@@ -325,12 +324,11 @@ async def test_a_server_behind_a_proxy_has_ended_once_it_closes_its_socket(tmp_p
 
 
 CLOSES = """
-import os, signal, socket
-signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
-server = socket.create_server(("127.0.0.1", int(os.environ["PORT"])))
-while signal.sigtimedwait([signal.SIGUSR1], 0) is None:
-    server.accept()[0].close()
-server.close()
+import contextlib, os, signal, socket
+signal.signal(signal.SIGUSR1, signal.default_int_handler)
+with contextlib.suppress(KeyboardInterrupt), socket.create_server(("127.0.0.1", int(os.environ["PORT"]))) as server:
+    while True:
+        server.accept()[0].close()
 signal.pause()
 """
 
@@ -339,16 +337,16 @@ signal.pause()
 async def test_a_server_that_closes_its_port_and_lives_on_has_ended(tmp_path: Path, is_watched: bool) -> None:
     """Otherwise only a write would show it, and all reads would be refused until then."""
     address, command = free_address(), [sys.executable, "-c", CLOSES]
-    variables = {"PORT": (port := address.rpartition(":")[2])}
+    variables = {"PORT": address.rpartition(":")[2]}
     service = ChildService(command, variables, address, nothing, Place(), processes_of(tmp_path), by_requests=True)
     try:
         await service.start_fresh()
-        psutil.Process(first := service.pid).send_signal(signal.SIGUSR1)
-        while await listens("127.0.0.1", int(port)):
-            await asyncio.sleep(0.01)
+        first = psutil.Process(service.pid)
+        first.send_signal(signal.SIGUSR1)
+        await until(lambda: not listening({first.pid}))
         async with asyncio.timeout(10):
             await (service.wait_ended() if is_watched else service.wait_listening())
-        assert (service.pid == first) == is_watched
+        assert (service.pid == first.pid) == is_watched
     finally:
         await service.close()
 

@@ -80,6 +80,14 @@ class Downloader:
         sealed = await self._manifest(source, offer)
         self._check(await asyncio.to_thread(unseal, sealed), offer)
         self.partial = partial = await asyncio.to_thread(self._store.begin, sealed)
+        try:
+            await self._fill(partial)
+        finally:
+            self.partial = None
+        return partial
+
+    async def _fill(self, partial: Partial) -> None:
+        """Fetch the chunks that are missing."""
         order = dict.fromkeys(chunk.hash for chunk in partial.manifest.chunks if chunk.hash in partial.missing)
         requests = ChunkRequests(order, self._rng)
         log.info("fetching snapshot", index=partial.index, chunks=len(partial.places), missing=len(order))
@@ -92,7 +100,6 @@ class Downloader:
                 self._wait_no_longer(requests)
             else:
                 await self._take(requests, partial, sender, answer)
-        return partial
 
     async def _manifest(self, source: ReplicaId, offer: Offer) -> bytes:
         """Fetch a sealed manifest, part by part."""

@@ -8,7 +8,6 @@ the sidecar ends before that.
 
 from __future__ import annotations
 
-import contextlib
 from pathlib import Path
 
 import structlog
@@ -42,5 +41,7 @@ class Recalled:
 
     def drop(self) -> None:
         """Let the ledger speak again: the service is known to hold nothing that is set aside."""
-        with contextlib.suppress(OSError):  # a file that stays costs a rebuild at worst
-            self._file.unlink()
+        try:
+            self._file.unlink(missing_ok=True)
+        except OSError as error:  # a file that stays costs a rebuild at worst
+            log.warning("can't be removed", file=str(self._file), why=error.strerror)

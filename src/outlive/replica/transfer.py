@@ -291,8 +291,6 @@ class Transfer:
                 log.info("snapshot fetched", index=offer.index, bytes=offer.size, chunks=dict(self._downloader.fetched))
                 self._came.set()
                 self._look()
-            finally:
-                self._downloader.partial = None
 
     def _choice(self) -> tuple[ReplicaId, Offer] | None:
         """Return the snapshot that this replica should fetch for itself, if any, and from whom."""
