@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Callable
 
 import msgspec
@@ -62,6 +63,23 @@ class TestDialling:
             host.mesh.send((PEER,), b"now")
             host.mesh.flush()
             assert await reader.readexactly(12) == encode_frame(b"now")
+
+    async def test_a_peer_that_is_back_is_dialled_without_the_rest_of_the_pause(
+        self, host: Host, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        """It may lead by then, and a command that is forwarded to it meanwhile is lost."""
+        pauses: list[float] = []
+
+        def longest(_: random.Random, least: float, most: float) -> float:
+            pauses.append(most)
+            return 3600 if most > limits.RECONNECT_SECONDS_MIN else least
+
+        monkeypatch.setattr(random.Random, "uniform", longest)
+        await until(lambda: max(pauses, default=0) > limits.RECONNECT_SECONDS_MIN)
+        async with host.playing_peer() as connections, asyncio.timeout(10):
+            await host.greet()
+            reader, _ = await connections.get()
+            assert await read_hello(reader) == host.own_hello
 
     async def test_another_replica_at_the_address_is_refused(self, host: Host) -> None:
         async with host.playing_peer() as connections:

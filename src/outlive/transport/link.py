@@ -5,12 +5,13 @@
 - An address that works is kept. Where the peer last said that it listens is tried when the present one fails, and then
   becomes the present one: a peer that moved is found as soon as it has found anybody.
 - The pause before a new attempt is drawn from an interval that doubles ("full jitter": Brooker, "Exponential Backoff
-  And Jitter", 2015).
+  And Jitter", 2015). It ends early when the peer greets this replica.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import random
 from collections import deque
@@ -118,6 +119,8 @@ class Link:
         self._gate = gate
         self._address = address
         self._told: Address | None = None
+        self._is_back = asyncio.Event()
+        """The peer has greeted this replica since the last attempt began."""
         self._trouble = "nobody has told its address"
         """Why the last attempt failed."""
         self._counts = counts
@@ -168,8 +171,9 @@ class Link:
         written = self.connection.unsent_bytes() if self.connection else 0
         return self._queued_bytes + self._state_bytes + written
 
-    def told(self, address: str) -> None:
-        """Take note where the peer says that it listens; it has said host:port, or nothing."""
+    def greeted(self, address: str) -> None:
+        """Take note that the peer runs, and where it says that it listens: host:port, or nothing."""
+        self._is_back.set()
         if address:
             self._told = split_address(address)
 
@@ -178,6 +182,7 @@ class Link:
         loop = asyncio.get_running_loop()
         pause, warn_at = RECONNECT_SECONDS_MIN, loop.time() + PEER_AWAY_SECONDS
         while True:
+            self._is_back.clear()
             if await self._dial():
                 pause, warn_at = RECONNECT_SECONDS_MIN, loop.time() + PEER_AWAY_SECONDS
             else:
@@ -187,7 +192,15 @@ class Link:
                     facts = {"peer": self.replica, "address": self._address, "why": self._trouble}
                     log.warning("peer is not reached", **facts, hint=_hint(self._trouble))
                 self._move(quietly=warn_at == math.inf)
-            await asyncio.sleep(self._rng.uniform(0, pause))
+            await self._pause(self._rng.uniform(0, pause))
+
+    async def _pause(self, seconds: float) -> None:
+        """Wait, but not for long once the peer is back: it may lead soon, and what is forwarded to it would be lost."""
+        least = min(seconds, RECONNECT_SECONDS_MIN)  # or two that greet and then fail would wake each other in a loop
+        await asyncio.sleep(least)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds - least):
+                await self._is_back.wait()
 
     async def _dial(self) -> bool:
         """Connect, and return when the connection has ended: True if it was greeted."""

@@ -173,7 +173,7 @@ class TcpMesh:
         self._accepted[sender] = connection
         if sender not in self._links:
             self._take_in(sender, None)
-        self._links[sender].told(hello.address)
+        self._links[sender].greeted(hello.address)
         if older:
             older.abort()
 
