@@ -19,6 +19,7 @@ from outlive.ops.deadletters import DeadLetters
 from outlive.protocols.fields import HttpLimits
 from outlive.protocols.requests import Request as Parsed
 from outlive.protocols.requests import RequestParser
+from outlive.replica.letters import Letter
 from outlive.replica.majority import MajorityOptions
 from outlive.replica.notes import Note, Resume, SetAside, Unrepeatable, note_command, note_of
 from outlive.replica.options import CopyOptions
@@ -338,3 +339,30 @@ async def test_a_retry_that_was_refused_with_all_other_writes_can_be_repeated(de
     status, answer = await desk.ask(f"POST /deadletters/{index}/retry")
     assert (status, answer["status"]) == (200, 200)
     assert desk.tiny.bodies() == [HARMLESS.body, POISON.body]
+
+
+async def test_a_drop_that_may_lose_an_acknowledged_write_has_to_be_forced(desk: Desk) -> None:
+    """The letter may have been a harmless one when the operator read the list."""
+    executed = (await desk.submit(HARMLESS)).index
+    desk.copy.majority.rulings.tell(Unrepeatable(ME, executed, HARMLESS.head, "status 401, not 200", undone=True))
+    await until(lambda: desk.letters.summary()["writes_refused"])
+    status, refusal = await desk.ask(f"POST /deadletters/{executed}/drop")
+    assert (status, refusal["code"], desk.notes(Resume)) == (409, "would_lose", 0)
+    assert (await desk.ask(f"POST /deadletters/{executed}/drop?force=true"))[0] == 200
+    await until(lambda: not desk.letters.summary()["writes_refused"])
+
+
+async def test_a_drop_is_refused_if_writes_stop_because_of_its_letter_meanwhile(
+    desk: Desk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """This copy stands still, so only the log tells it of that."""
+    executed = (await desk.submit(HARMLESS)).index
+    rulings, tell = desk.copy.majority.rulings, desk.copy.majority.rulings.tell
+    desk.copy.applier.stop()
+    desk.copy.applier.sessions.keep(Letter(executed, "alone", "r3: the body", 0, b"", HARMLESS.head, b""))
+    first = Unrepeatable(ME, executed, HARMLESS.head, "the body")
+    monkeypatch.setattr(rulings, "tell", lambda note: tell(first) and tell(note))
+    status, refusal = await desk.ask(f"POST /deadletters/{executed}/drop")
+    assert (status, refusal["code"]) == (409, "letter_changed")
+    await until(lambda: desk.notes(Resume))
+    assert [row["cause"] for row in await desk.rows()] == ["differs"]

@@ -23,6 +23,7 @@ PAGES: dict[str, tuple[int, dict[str, Any]]] = {
     "POST /deadletters/6/retry": (200, ANSWER | {"dropped": False}),
     "POST /deadletters/7/retry": (502, SET_ASIDE),
     "POST /deadletters/5/drop": (200, {"index": 5, "done": "dropped"}),
+    "POST /deadletters/8/drop?force=true": (200, {"index": 8, "done": "dropped"}),
     "POST /deadletters/6/drop": (200, {"index": 6, "done": "set aside"}),
 }
 
@@ -83,6 +84,7 @@ def test_a_retry_prints_the_answer_and_says_what_became_of_the_letter(outlive: O
 def test_drop_says_what_was_done(outlive: Outlive, admin: str) -> None:
     assert outlive("deadletter", "drop", "5", "--admin", admin) == (0, "", "5: dropped\n")
     assert outlive("deadletter", "drop", "6", "5", "6", "--admin", admin) == (0, "", "6: set aside\n5: dropped\n")
+    assert outlive("deadletter", "drop", "8", "--force", "--admin", admin) == (0, "", "8: dropped\n")
     assert "its effect is lost" in " ".join(outlive("deadletter", "drop", "--help").out.split())
 
 

@@ -231,6 +231,14 @@ async def test_a_drill_that_ends_badly_is_told_once_and_keeps_the_log(alone: Clu
     await until(lambda: alone.begins()[0] > 0)
 
 
+async def test_a_full_disk_is_not_blamed_on_the_service(alone: Cluster) -> None:
+    alone.members[0].report = DrillReport("failed", "[Errno 28] No space left on device")
+    with capture_logs() as logs:
+        await alone.goes_on(2 * DISTANCE)
+        await until(lambda: alone.members[0].drill.ended_badly)
+    assert [line["hint"] for line in logs if line["log_level"] == "error"] == [drill.FULL_DISK_HINT]
+
+
 async def test_who_decides_about_writes_is_told_where_states_differ(alone: Cluster) -> None:
     alone.members[0].report = PARTED
     await alone.goes_on(2 * DISTANCE)

@@ -506,3 +506,18 @@ async def test_others_may_still_fail_at_a_command_after_the_letter_of_one_copy_w
     for me in (ONE, TWO):
         three.views[me].disown(1, b"POST /", "status 500, not 200", undone=True)
     await until(lambda: all(view.rulings.halting for view in three.views.values()))
+
+
+async def test_the_drop_of_one_copys_letter_ends_no_halt_that_came_first(three: Three) -> None:
+    """That would give up an acknowledged write, though the operator has only seen that one copy lacks it."""
+    views, sessions = [*three.views.values()], SessionTable()
+    for me in (THREE, TWO):
+        three.views[me].disown(1, b"POST /", "status 500, not 200", undone=True)
+    await until(lambda: all(view.rulings.halting for view in views))
+    views[0].rulings.tell(drop := Resume(1, for_good=False))
+    await until(lambda: drop in (note_of(*decode_batch(batch)) for batch in three.log))
+    await until(lambda: all(view.ahead.known == len(three.log) for view in views))
+    assert all(view.rulings.halting and view.rulings.would_lose(1) and not view.rulings.retrials for view in views)
+    for at, batch in enumerate(three.log, 1):
+        views[0].rulings.remember(at, note_of(*decode_batch(batch)), sessions, 0)
+    assert sessions.letters[1].halts

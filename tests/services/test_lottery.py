@@ -157,7 +157,11 @@ def test_a_loss_can_be_accepted_after_another_answer_to_the_same_request_was(
             for replica in lottery.status().replicas:
                 kill(replica.app_pid)
             letter = eventually(partial(halting_letter, lottery, differing), 60, f"writes are refused: {differing}")
-            assert deadletter(lottery, "drop", str(letter["index"])).returncode == 0
+            dropped = deadletter(lottery, "drop", str(letter["index"]))
+            if now == "closed":
+                assert "--force" in dropped.stderr
+                dropped = deadletter(lottery, "drop", str(letter["index"]), "--force")
+            assert dropped.returncode == 0
             eventually(lambda: add(client, number).status == 201, 60, "writes go on")  # noqa: B023
     lottery.settled()
     assert states(lottery, "/numbers") == [[1, 2]] * 3

@@ -3,7 +3,8 @@
     GET  /deadletters                  which there are, without what may be secret
     GET  /deadletters/{index}          one of them, whole
     POST /deadletters/{index}/retry    submit it anew, and drop it if it was executed
-    POST /deadletters/{index}/drop     have all copies forget it; writes that were refused because of it go on
+    POST /deadletters/{index}/drop     have all copies forget it; writes that were refused because of it go on.
+                                       It takes ?force=true if that may lose an acknowledged write
 
 An undecided command is listed too. To drop it is to set it aside: then it is a dead letter like any other.
 
@@ -70,7 +71,8 @@ class DeadLetters:
             respond(refusal, b"", True)
             return
         letters = {str(each.index): each for each in self._letters()}
-        match request.method, request.target.partition(b"?")[0].decode("ascii").split("/")[2:]:
+        path, _, query = request.target.partition(b"?")
+        match request.method, path.decode("ascii").split("/")[2:]:
             case ((b"GET" | b"HEAD"), []):
                 respond(_json({"letters": [self._row(each) for each in letters.values()]}), b"", False)
             case ((b"GET" | b"HEAD"), [index]) if index in letters:
@@ -80,7 +82,7 @@ class DeadLetters:
             case b"POST", [index, "retry"] if index in letters:
                 self._answer_later(self._retry(letters[index]), respond)
             case b"POST", [index, "drop"] if index in letters:
-                self._answer_later(self._drop(letters[index]), respond)
+                self._answer_later(self._drop(letters[index], force=query == b"force=true"), respond)
             case _:
                 respond(_NO_SUCH_LETTER, b"", False)
 
@@ -114,11 +116,10 @@ class DeadLetters:
 
     def _letters(self) -> list[Letter]:
         """Return all, the oldest first; an undecided command as if an operator had set it aside."""
-        kept = self._applier.sessions.letters
+        kept, halting = {**self._applier.sessions.letters}, self._rulings.halting
+        if halting is not None and (halting.blamed not in kept or kept[halting.blamed].cause == "alone"):
+            kept[halting.blamed] = self._unreached(halting)  # this copy may never get to where writes stop
         letters = [*kept.values()]
-        halting = self._rulings.halting
-        if halting is not None and halting.blamed not in kept:  # no copy gets past it
-            letters.append(self._unreached(halting))
         if self._rulings.fatal is not None:
             return [*letters, self._rulings.fatal]
         index = self._awaits_operator
@@ -201,19 +202,29 @@ class DeadLetters:
         self._desk.submit(call, key, key.ljust(16), deadline, done)
         return await answered
 
-    async def _drop(self, kept: Letter) -> Outcome:
+    async def _drop(self, kept: Letter, *, force: bool) -> Outcome:
         """Forget a letter, which ends its halt if it has one; or set a command aside that awaits the operator.
 
         That one may be undecided, or end the service after its answer: then an acknowledged write is taken back.
         """
         index = kept.index
         if index != self._awaits_operator:
-            done = await self._order(Resume(index, for_good=kept.cause != "alone"), self._still_kept(index))
-            how = _REBUILT if self._rulings.halts.is_over(index) else "dropped"
-            return _json({"index": index, "done": how}) if done else _UNKNOWN
+            return _WOULD_LOSE if self._rulings.would_lose(index) and not force else await self._forget(kept)
         if not await self._order(SetAside(index, has_retrial=True), lambda: index == self._awaits_operator):
             return _UNKNOWN
         return _json({"index": index, "done": "set aside"}) if self._rulings.of(index) else _ANSWERED
+
+    async def _forget(self, kept: Letter) -> Outcome:
+        index, is_alone, still_kept = kept.index, kept.cause == "alone", self._still_kept(kept.index)
+
+        def has_changed() -> bool:
+            return is_alone and self._rulings.halts.is_in_force_after(self._applier.majority.ahead.known, index)
+
+        done = await self._order(Resume(index, for_good=not is_alone), lambda: still_kept() and not has_changed())
+        if has_changed():
+            return _CHANGED
+        how = _REBUILT if self._rulings.halts.is_over(index) else "dropped"
+        return _json({"index": index, "done": how}) if done else _UNKNOWN
 
     def _still_kept(self, index: Index) -> Callable[[], bool]:
         """Return what says whether the letter is still there; a copy that is rebuilt meanwhile may not have it yet."""
@@ -265,5 +276,17 @@ _ANSWERED = problem(
     "answered",
     "The request was answered while it was being dropped",
     "the drop may still be ordered, and take it back: see in a few seconds whether GET /deadletters has it",
+)
+_WOULD_LOSE = problem(
+    409,
+    "would_lose",
+    "This write was acknowledged, and failed when most copies executed it again",
+    "mend that first, or the write is lost; then drop it with --force (?force=true)",
+)
+_CHANGED = problem(
+    409,
+    "letter_changed",
+    "More copies have failed at this request meanwhile, and writes are refused",
+    "look at `outlive deadletter list` again",
 )
 _UNKNOWN = problem(504, "change_unknown", "It was not ordered in time, and may yet be", "look at GET /deadletters")

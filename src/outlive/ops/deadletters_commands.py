@@ -22,6 +22,12 @@ app = typer.Typer(
 
 Index = Annotated[int, typer.Argument(min=1, help="Its number, as `outlive deadletter list` shows it.")]
 Indices = Annotated[list[int], typer.Argument(min=1, help="Their numbers, as `outlive deadletter list` shows them.")]
+Force = Annotated[
+    bool,
+    typer.Option(
+        "--force", help="Also if most copies have failed at an acknowledged write. Unless that is mended, it is lost."
+    ),
+]
 
 
 @app.command("list")
@@ -83,7 +89,9 @@ def retry(
 
 
 @app.command()
-def drop(indices: Indices, data_dir: DataDir = None, admin: Admin = None, tls: Tls = None) -> None:
+def drop(
+    indices: Indices, data_dir: DataDir = None, admin: Admin = None, tls: Tls = None, force: Force = False
+) -> None:
     """Forget requests, one after another. If writes are refused because of one, they go on.
 
     Where copies differed, all execute the log again: mend the service first, or stored times and ids change.
@@ -95,7 +103,7 @@ def drop(indices: Indices, data_dir: DataDir = None, admin: Admin = None, tls: T
     Either kind stays listed until it is retried, or dropped once more.
     """
     for index in dict.fromkeys(indices):  # a second drop would forget a request that the first has set aside
-        answer = _ask(data_dir, admin, tls, f"/{index}/drop", "POST")
+        answer = _ask(data_dir, admin, tls, f"/{index}/drop{'?force=true' if force else ''}", "POST")
         print(f"{answer['index']}: {answer['done']}", file=sys.stderr)
 
 

@@ -213,7 +213,7 @@ class Agreement:
         if digest != NOT_EXECUTED and self.next_set_aside(index) == index:
             self._found_wrong(WrongAnswer(index, digest, NOT_EXECUTED))  # it was at the service when that was decided
             return
-        if digest == NOT_EXECUTED and self.has_answer(index):
+        if digest == NOT_EXECUTED and self.has_answer(index):  # see `Rulings._set_aside_by_operator`
             self.agreed = min(self.agreed, index - 1)  # what followed is answered anew
             self._ledger.cut(index - 1)
         was_forgotten = index > self.agreed and self._ledger.get(index) == UNKNOWN

@@ -32,7 +32,7 @@ _NO_FIELDS = bytes(2 + _FIELDS_BYTES)
 
 UNKNOWN = bytes(DIGEST_BYTES)
 """No answer to hold a copy to, so it agrees with every one. It was lost in a crash, lies outside the ledger, or an
-operator has excused it."""
+operator has excused it. It is also the answer to a retrial that began before this copy's log."""
 
 NOT_EXECUTED = b"\0\1" + bytes(14)
 """The command was not executed: it is a note, a repetition, or set aside. What a copy answered to it does not hold.

@@ -15,6 +15,7 @@ two think that it is theirs, only time is lost. Where there can be no drills, ev
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import random
 from collections.abc import Awaitable, Callable
@@ -248,7 +249,8 @@ class Drill:
             self._store.prove(start.slot, start.hash)
             log.info("restore drill passed", **facts)
         elif before != report.result:
-            log.error(_TOLD[report.result], **facts, hint=_HINTS[report.result])
+            hint = FULL_DISK_HINT if os.strerror(errno.ENOSPC) in report.why else _HINTS[report.result]
+            log.error(_TOLD[report.result], **facts, hint=hint)
         if parted is not None:
             self.on_parted(Parted(start.index + 1, end.index, str(parted), parted.cause, self._equal_until(start)))
 
@@ -261,6 +263,7 @@ class Drill:
         return self._ordering.base_at(slot).index
 
 
+FULL_DISK_HINT = "make room on the disk: a drill needs some for a second copy of the state, and for its exports"
 _TOLD = {
     "failed": "snapshots can't be restored, the log is kept",
     "parted": "equal commands led to different states: writes are refused, and the log is kept",

@@ -85,7 +85,8 @@ class Resume(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
     index: Index
     for_good: bool = True
-    """Late complaints about this command are ignored. Not if one copy alone failed at it: others may yet."""
+    """Late complaints about this command are ignored. Not if one copy alone failed at it: others may yet. If they did
+    so before this note and writes are refused, it has no effect."""
 
 
 Note = Report | SetAside | Unrepeatable | Resume

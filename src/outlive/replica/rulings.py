@@ -163,8 +163,7 @@ class Rulings:
         index have led to, for `reset` goes on from that. None is taken during a halt (see `checkpoints`).
         """
         if isinstance(note, Resume):
-            ruling = self.of(at)
-            if ruling is None or ruling.blamed != note.index:  # else the copies still differ after that
+            if not self.halts.is_in_force_after(at, note.index):  # else the copies still differ, or it came too late
                 sessions.drop(note.index, for_good=note.for_good)
         elif isinstance(note, SetAside) and (ruling := self.of(at)) is not None and ruling.blamed == at:
             sessions.keep(Letter(at, ruling.cause, ruling.differing, time_ms, b"", b"", b"", ruling.since))
@@ -181,6 +180,12 @@ class Rulings:
         if self.halts.is_in_force_after(at, note.index):
             return Letter(note.index, "differs", note.differing, time_ms, b"", note.request, note.body, note.since)
         return Letter(note.index, "alone", f"r{note.replica}: {note.differing}", time_ms, b"", note.request, note.body)
+
+    def would_lose(self, index: Index) -> bool:
+        """Say whether most copies have failed at an acknowledged write: once writes go on, they do so without it."""
+        voters = self._ahead.electorate
+        undone = {one.replica for one in self.unable.values() if one.index == index and one.undone}
+        return len({*voters.voters} - undone) < voters.majority
 
     def of(self, index: Index) -> Ruling | None:
         """Return why the command at `index` is set aside, None if it is not."""
@@ -411,9 +416,9 @@ class Rulings:
         If copies could not give the answers since then again, they are not held to them any more: the operator knows.
         But what clients were told of is lost only if most copies lack it.
         """
-        voters = self._ahead.electorate
-        undone = {one.replica for one in self.unable.values() if one.index == index and one.undone}
-        lost = len({*voters.voters} - undone) < voters.majority
+        if not for_good and self.halts.is_in_force_after(at, index):
+            return  # the operator has seen that one copy failed, and knows of no halt
+        lost = self.would_lose(index)
         if for_good:
             self._dealt_with.add(index)
         if self._disowned is not None and self._disowned.index == index:

@@ -1,7 +1,17 @@
 """The start of a service at a place in the log that is known.
 
 Most services start with nothing, or with the state of a snapshot. One that keeps its own (`contract`) says how far it
-got, and is believed: unless it holds what the majority has not. Then it is started anew.
+got: `last`. It goes on from there, unless one of these holds. Then it is started anew, from the snapshot or empty.
+
+    its last rebuild was broken off                                    `_position`, by the mark HALF_BUILT
+    `last` is before the snapshot                                      `_position`
+    it gave an answer before the snapshot that was never agreed        `_position`
+    `last` is past the end of the log                                  `_mark_if_ahead`, which sets the mark
+    it may differ since a command up to `last`                         `_is_wrong`, by the mark (`wrong_mark`)
+    `last` is set aside, or has to be answered anew                    `_is_wrong`
+    a command after `known` and up to `last` is set aside              `_is_wrong`
+
+Up to `known`, this replica has seen what became of each command, in this life or an earlier one (`recalled`).
 """
 
 from __future__ import annotations

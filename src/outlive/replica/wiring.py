@@ -110,6 +110,7 @@ class Copy:
         self._history_channel = MeshChannel(mesh, Channel.HISTORY)
         mesh.subscribe(Channel.HISTORY, majority.histories.on_message)
         self.applier = applier = Applier(ordering, self.lane, majority, options.pipeline, ordering.membership.origin)
+        # Nothing is delivered before `ordering.start`, so the callbacks below are set before the first note is read.
         ordering.on_delivered = majority.ahead.look
         reads = Reads(ordering, applier, self.pool, self.passes, exclusive=options.state == "contract")
         self.checkpoints: Checkpoints | None = None
