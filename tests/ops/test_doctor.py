@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from outlive.ops.doctor import has_lasting_trouble
+
 ROOT = Path(__file__).parents[2]
 ORDER = """curl -fs localhost:{port}/orders -H Content-Type:application/json -d '{"item": "{word}"}'"""
 ORDERS = "curl -fs localhost:{port}/orders"
@@ -20,6 +22,13 @@ def examine(project: Path, write: str, read: str, *command: str) -> subprocess.C
     return subprocess.run(
         [sys.executable, "-P", "-m", "outlive", *words], cwd=project, capture_output=True, text=True, timeout=300
     )
+
+
+def test_a_fail_over_by_files_is_waited_for() -> None:
+    """Or the next kill would hit a replica that only starts, and the last read would find nobody."""
+    rows = [{"name": f"r{number}", "state": "ready", "executes": False} for number in (1, 2, 3)]
+    assert not has_lasting_trouble(rows)
+    assert has_lasting_trouble([rows[0] | {"parted": True}, *rows[1:]])
 
 
 @pytest.mark.slow

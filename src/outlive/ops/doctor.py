@@ -167,7 +167,7 @@ class Doctor:
         run.wait(
             "write after a loss",
             UP_SECONDS_MAX,
-            lambda rows: (len(writing.taken) > count and _all_serve(rows)) or bool(view.troubles(rows)),
+            lambda rows: (len(writing.taken) > count and _all_serve(rows)) or has_lasting_trouble(rows),
         )
 
     def _try_once(self, run: TrialRun) -> str:
@@ -224,6 +224,11 @@ def _trouble(run: TrialRun) -> str:
         return ""
     run.wait("replicas that agree on what is wrong", UP_SECONDS_MAX, lambda rows: _all_serve(rows))
     return next(iter(view.troubles(run.rows())), "")
+
+
+def has_lasting_trouble(rows: Rows) -> bool:
+    """By files, no replica executes while the next one starts the service. That passes, however long it takes."""
+    return bool({*view.troubles(rows)} - {view.NOBODY_EXECUTES})
 
 
 def _all_serve(rows: Rows) -> bool:

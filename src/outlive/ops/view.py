@@ -73,6 +73,7 @@ PARTED_HINT = (
     "look for a read that changes something, a clock or chance, and mend it by a deploy, which gives all copies one"
     " state; if the place means nothing, name it with --snapshot-ignore"
 )
+NOBODY_EXECUTES = "the service is not up at any replica: if that lasts, the leader's log says why"
 NO_MAJORITY = "too many replicas have stopped: `outlive logs` says why; if their data is lost, `outlive members rescue`"
 _PLAIN_WIDTH = 10_000
 """Where no terminal is, a row is one line: scripts cut it up."""
@@ -160,7 +161,7 @@ def troubles(rows: Sequence[Row]) -> list[str]:
         lines += [f"{name} refuses to start: `outlive logs {name}` says why, and what to do" for name in refused_ones]
     lines += [f"{row['name']}'s service does not come up: {row['why_not_up']}" for row in rows if row.get("why_not_up")]
     if {row["executes"] for row in rows if "executes" in row} == {False}:
-        lines.append("the service is not up at any replica: if that lasts, the leader's log says why")
+        lines.append(NOBODY_EXECUTES)
     if parted := ", ".join(row["name"] for row in rows if row.get("parted")):
         lines.append(f"copies have parted, as seen at {parted}: reads may differ, `outlive logs` says whose")
     for why in dict.fromkeys(filter(None, (row.get("log_kept_why") for row in rows))):
