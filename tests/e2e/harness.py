@@ -32,6 +32,8 @@ from outlive.ops.procs import die_with_parent
 
 COUNTERS = ("counter-python", "counter-node")
 
+STATUS_PAUSE_SECONDS = 0.15
+"""Between two looks at replicas that start or replay. A look costs 10 ms of the processor that they need."""
 READY_SECONDS_MAX = 30.0
 DRAIN_SECONDS_MAX = 20.0
 ANSWER_SECONDS_MAX = 15.0
@@ -207,7 +209,7 @@ class Cluster:
             status = self.status() if self.find_admin() else None
             return status if status and all(replica.state == "ready" for replica in status.replicas) else None
 
-        return eventually(ready, seconds_max, "all replicas are ready")
+        return eventually(ready, seconds_max, "all replicas are ready", STATUS_PAUSE_SECONDS)
 
     def find_admin(self) -> bool:
         """Learn the admin address from the run file, once it is there and of this run."""
@@ -269,7 +271,7 @@ class Cluster:
             still = all(replica.state == "ready" for replica in status.replicas)
             return status if still and len({replica.applied for replica in status.replicas}) == 1 else None
 
-        status = eventually(agreed, seconds_max, "all replicas are ready at one index")
+        status = eventually(agreed, seconds_max, "all replicas are ready at one index", STATUS_PAUSE_SECONDS)
         assert len({replica.digest for replica in status.replicas}) == 1, status
         return status
 
@@ -351,10 +353,10 @@ def kill(pid: int | None) -> None:
             os.kill(pid, signal.SIGKILL)
 
 
-def eventually(look: Callable[[], T | None], seconds_max: float, what: str) -> T:
+def eventually(look: Callable[[], T | None], seconds_max: float, what: str, pause_seconds: float = 0.05) -> T:
     """Poll until `look` returns something true, and return that. Raises TimeoutError naming `what`."""
     deadline = time.monotonic() + seconds_max
-    for pause in itertools.chain((0.01, 0.02), itertools.repeat(0.05)):
+    for pause in itertools.chain((0.01, 0.02), itertools.repeat(pause_seconds)):
         found = look()
         if found:
             return found
