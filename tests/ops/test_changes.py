@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from prometheus_client import CollectorRegistry
@@ -19,10 +21,10 @@ from outlive.intercept.connection import Respond
 from outlive.intercept.server import HttpServer
 from outlive.ops.admin import Admin
 from outlive.ops.changes import Changes, names
-from outlive.ops.members import Members
+from outlive.ops.members import JSON, Members
 from outlive.protocols.problems import problem
 from outlive.protocols.requests import Request
-from outlive.types import ReplicaId
+from outlive.types import Outcome, ReplicaId
 
 ONE, TWO, THREE, FOUR = (ReplicaId(number) for number in (1, 2, 3, 4))
 
@@ -159,6 +161,50 @@ async def test_the_last_replica_says_itself_that_it_stays(run: InProcess) -> Non
     with pytest.raises(Misuse, match="replica 3 is the last voter"):
         await changes.remove("r3")
     assert run.record == ["r3"]
+
+
+async def test_a_newcomer_that_knows_no_members_is_not_believed(run: InProcess) -> None:
+    """It lists nobody until it has caught up. That once had the only replica with data taken off the record."""
+    changes = Changes(run)
+    for name in ("r1", "r2"):
+        await changes.remove(name)
+    await pretend(run, "r4", {"version": 0, "last_id": 0, "leader": "r3", "members": []})
+    with pytest.raises(Misuse, match="replica 3 is the last voter"):
+        await changes.remove("r3")
+    await run.stop("r3")
+    with pytest.raises(NetworkRefused, match="no replica answers"):
+        await changes.add()
+    assert run.record == ["r3"]
+
+
+async def test_a_replica_that_has_never_heard_of_the_leaver_is_not_believed(run: InProcess) -> None:
+    changes = Changes(run)
+    outdated = await changes.members() | {"leader": None}
+    await changes.add()
+    await until(lambda: run.voters() == {(ONE, TWO, THREE, FOUR)})
+    for name in ("r1", "r2", "r3", "r4"):
+        await run.stop(name)
+    await pretend(run, "r1", outdated)
+    with pytest.raises(NetworkRefused):
+        await changes.remove("r4")
+    assert "r4" in run.record
+
+
+async def test_a_newcomer_that_was_never_added_is_removed_on_the_leaders_word(run: InProcess) -> None:
+    run.configs["r4"] = run.expect(4)
+    await Changes(run).remove("r4")
+    assert run.record == ["r1", "r2", "r3"]
+
+
+async def pretend(run: InProcess, name: str, members: dict[str, Any]) -> None:
+    """Have a replica that does not run tell these members."""
+
+    class Telling:
+        def handle(self, request: Request, respond: Respond) -> None:
+            respond(Outcome(200, JSON, json.dumps(members).encode()), b"", False)
+
+    run.configs[name], run.admins[name] = run.config(int(name[1:])), HttpServer(Telling())
+    await run.admins[name].listen(run.configs[name].admin)
 
 
 async def test_a_second_newcomer_waits_until_the_first_votes(run: InProcess) -> None:

@@ -10,10 +10,12 @@ import sys
 import time
 import urllib.request
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psutil
 import pytest
+from tests.e2e.harness import eventually
 from tests.e2e.test_drill import STORED
 from tests.ops.running import SERVICE, START_SECONDS_MAX, Running, all_in
 
@@ -55,6 +57,36 @@ def test_a_life_of_kills_pauses_and_a_drain(start: Callable[..., Running]) -> No
     run.process.send_signal(signal.SIGTERM)
     assert run.process.wait(15) == 0, "a paused replica drains too"
     assert not any(psutil.pid_exists(row[key]) for row in after.values() for key in ("app_pid", "sidecar_pid"))
+
+
+HOLDS_A_WRITE = """
+import http.server, os, sys
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        open(sys.argv[1]).read()
+        self.send_response(204)
+        self.end_headers()
+http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
+"""
+
+
+def test_no_replica_is_added_during_a_drain(
+    start: Callable[..., Running], tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    """Its start would crash the run, and the write that is under way would get no answer."""
+    os.mkfifo(gate := tmp_path_factory.mktemp("outside") / "gate")
+    run = start("--replicas", "1", command=[sys.executable, "-c", HOLDS_A_WRITE, str(gate)])
+    url = run.wait(all_in("ready"))["r1"]["client_url"]
+    with ThreadPoolExecutor() as pool:
+        write = pool.submit(urllib.request.urlopen, url, b"", 15)
+        with gate.open("w"):
+            run.process.send_signal(signal.SIGTERM)
+            eventually(lambda: "draining" in run.log.read_text(), 5, "the drain begins")
+            with pytest.raises(Misuse, match="the run is stopping"):
+                run.ask("/members", "POST")
+        with write.result() as answer:
+            assert answer.status == 204
+    assert run.process.wait(15) == 0
 
 
 def test_a_run_is_refused_if_the_last_one_had_a_contract_service(start: Callable[..., Running]) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
 from outlive import limits
@@ -49,19 +49,20 @@ class Changes:
         self._busy = asyncio.Lock()
 
     async def members(self, leaving: str = "") -> dict[str, Any]:
-        """What the cluster says of its members: who lags behind, or is none any more, is not believed.
+        """Return the newest that the replicas say of their members. The leader knows most of the rest.
 
-        Nor is who is `leaving`: it may be needed until the others know that it does. The leader knows most of the rest.
-        Raises NetworkRefused if no replica answers.
+        Who is `leaving` is asked only if nobody else can tell: it may hang. Raises NetworkRefused if nobody can.
         """
-        # The last replica is asked itself: it will refuse to leave.
-        heard = [name for name in self._run.configs if name != leaving or len(self._run.configs) == 1]
-        asked = (asyncio.to_thread(client.ask, f"http://{self._run.configs[name].admin}/members") for name in heard)
-        answers = zip(heard, await asyncio.gather(*asked, return_exceptions=True), strict=True)
-        known: list[tuple[str, dict[str, Any]]] = [(name, said) for name, said in answers if isinstance(said, dict)]
+        others = [name for name in self._run.configs if name != leaving]
+        known = await self._believed(others, leaving) or await self._believed([leaving] if leaving else [], leaving)
         if not known:
-            raise NetworkRefused("no replica answers", "see how they are with `outlive status`")
+            raise NetworkRefused("no replica answers", "a newcomer can't before it has caught up; see `outlive status`")
         return max(known, key=lambda one: (int(one[1]["version"]), one[1]["leader"] == one[0]))[1]
+
+    async def _believed(self, asked: Sequence[str], leaving: str) -> list[tuple[str, dict[str, Any]]]:
+        asking = (asyncio.to_thread(client.ask, f"http://{self._run.configs[name].admin}/members") for name in asked)
+        answers = zip(asked, await asyncio.gather(*asking, return_exceptions=True), strict=True)
+        return [(name, said) for name, said in answers if isinstance(said, dict) and _can_tell(name, said, leaving)]
 
     async def add(self) -> dict[str, Any]:
         """Add one replica; it votes once it has caught up.
@@ -148,6 +149,16 @@ class Changes:
 
     def _configs(self) -> tuple[SidecarConfig, ...]:
         return tuple(self._run.configs.values())
+
+
+def _can_tell(name: str, members: Mapping[str, Any], leaving: str) -> bool:
+    """Say whether a replica's word counts. If it does not list who is `leaving`, that one's process is ended."""
+    if not members["members"]:  # a newcomer that is catching up
+        return False
+    if name == leaving:  # it may be needed until the others know that it has left
+        return leaving in names(members)
+    has_heard_of_it = not leaving or int(leaving[1:]) <= members["last_id"]
+    return has_heard_of_it or members["leader"] == name
 
 
 def names(members: Mapping[str, Any]) -> list[str]:

@@ -24,7 +24,7 @@ import msgspec
 
 from outlive import limits
 from outlive.config import RunConfig, SidecarConfig
-from outlive.errors import OutliveError
+from outlive.errors import Misuse, OutliveError
 from outlive.files.own import claim, refuse_without_room
 from outlive.intercept.server import HttpServer
 from outlive.ops import client, layout, ports
@@ -215,7 +215,9 @@ class Supervisor:
     # --- members that come and go (see `changes.Run`) -----------------------------------------------------------------
 
     def expect(self, number: int) -> SidecarConfig:
-        """Put a newcomer on record, and return its settings."""
+        """Put a newcomer on record, and return its settings. Raises Misuse during a drain."""
+        if self._stop.is_set():
+            raise Misuse("the run is stopping, so no replica was added", "add it once the cluster runs again")
         peers = {key: address for config in self.configs.values() for key, address in config.peers.items()}
         self._directory.vacate(f"r{number}")
         each = ports.for_newcomer(self._run, number)
@@ -233,9 +235,9 @@ class Supervisor:
         return config
 
     def welcome(self, config: SidecarConfig) -> None:
-        """Start a newcomer, unless it runs."""
+        """Start a newcomer, unless it runs. If a drain has begun meanwhile, the next run starts it."""
         name = f"r{config.replica}"
-        if name not in self.children:
+        if name not in self.children and not self._stop.is_set():
             self.configs[name] = config
             self.children[name] = self._child(name, config)
             self._supervise(self.children[name])
