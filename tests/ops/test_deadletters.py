@@ -366,3 +366,15 @@ async def test_a_drop_is_refused_if_writes_stop_because_of_its_letter_meanwhile(
     assert (status, refusal["code"]) == (409, "letter_changed")
     await until(lambda: desk.notes(Resume))
     assert [row["cause"] for row in await desk.rows()] == ["differs"]
+
+
+async def test_a_new_letter_about_a_command_is_dropped_though_an_earlier_one_was(desk: Desk) -> None:
+    executed = (await desk.submit(HARMLESS)).index
+    desk.copy.majority.rulings.tell(Unrepeatable(ME, executed, HARMLESS.head, "the body"))
+    await until(lambda: desk.letters.summary()["writes_refused"])
+    await desk.ask(f"POST /deadletters/{executed}/drop")
+    await until(lambda: desk.copy.recovery.ready and not desk.copy.applier.sessions.letters)
+    await desk.submit(HARMLESS)
+    desk.copy.applier.sessions.keep(Letter(executed, "alone", "r2: status 401, not 200", 0, b"", HARMLESS.head, b""))
+    assert await desk.ask(f"POST /deadletters/{executed}/drop") == (200, {"index": executed, "done": "dropped"})
+    assert await desk.rows() == []

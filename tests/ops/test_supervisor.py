@@ -13,6 +13,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import msgspec
 import psutil
 import pytest
 from tests.e2e.harness import eventually
@@ -57,6 +58,22 @@ def test_a_life_of_kills_pauses_and_a_drain(start: Callable[..., Running]) -> No
     run.process.send_signal(signal.SIGTERM)
     assert run.process.wait(15) == 0, "a paused replica drains too"
     assert not any(psutil.pid_exists(row[key]) for row in after.values() for key in ("app_pid", "sidecar_pid"))
+
+
+def test_a_newcomer_can_follow_one_that_never_became_a_member(start: Callable[..., Running]) -> None:
+    """That one was started since nobody knew whether it had been added."""
+    run = start("--replicas", "1")
+    run.wait(all_in("ready"))
+    run.process.send_signal(signal.SIGTERM)
+    run.process.wait(15)
+    cluster = run.directory.known_cluster()
+    assert cluster is not None
+    run.directory.remember(msgspec.structs.replace(cluster, members=[1, 2]))
+    run = start("--replicas", "1")
+    run.wait(lambda rows: rows["r1"]["state"] == "ready" and "uptime_seconds" in rows["r2"])
+    run.ask("/members/r2/remove", "POST")
+    assert run.ask("/members", "POST")["name"] == "r3"
+    run.wait(all_in("ready"))
 
 
 HOLDS_A_WRITE = """

@@ -508,16 +508,20 @@ async def test_others_may_still_fail_at_a_command_after_the_letter_of_one_copy_w
     await until(lambda: all(view.rulings.halting for view in three.views.values()))
 
 
-async def test_the_drop_of_one_copys_letter_ends_no_halt_that_came_first(three: Three) -> None:
-    """That would give up an acknowledged write, though the operator has only seen that one copy lacks it."""
+@pytest.mark.parametrize("drop", [Resume(1, for_good=False), Resume(1, force=False)])
+@pytest.mark.parametrize("other", [1, 2])
+async def test_a_drop_gives_up_no_write_that_the_operator_knew_nothing_of(
+    three: Three, drop: Resume, other: int
+) -> None:
+    """The second copy has failed just before it, at the same command or another. The last good one would be rebuilt."""
     views, sessions = [*three.views.values()], SessionTable()
-    for me in (THREE, TWO):
-        three.views[me].disown(1, b"POST /", "status 500, not 200", undone=True)
+    for me, index in ((THREE, other), (TWO, 1)):
+        three.views[me].disown(index, b"POST /", "status 500, not 200", undone=True)
     await until(lambda: all(view.rulings.halting for view in views))
-    views[0].rulings.tell(drop := Resume(1, for_good=False))
+    views[0].rulings.tell(drop)
     await until(lambda: drop in (note_of(*decode_batch(batch)) for batch in three.log))
     await until(lambda: all(view.ahead.known == len(three.log) for view in views))
-    assert all(view.rulings.halting and view.rulings.would_lose(1) and not view.rulings.retrials for view in views)
+    assert all(view.rulings.halting and view.rulings.ignores(drop) and not view.rulings.retrials for view in views)
     for at, batch in enumerate(three.log, 1):
         views[0].rulings.remember(at, note_of(*decode_batch(batch)), sessions, 0)
     assert sessions.letters[1].halts

@@ -47,6 +47,8 @@ class Changes:
     def __init__(self, run: Run) -> None:
         self._run = run
         self._busy = asyncio.Lock()
+        self._last_removed = 0
+        """The highest number that was removed. Even if no member had it, peers refuse another store under it."""
 
     async def members(self, leaving: str = "") -> dict[str, Any]:
         """Return the newest that the replicas say of their members. The leader knows most of the rest.
@@ -70,7 +72,7 @@ class Changes:
         Raises Misuse with the reason of a refusal, and NetworkRefused if nobody can tell whether it was added.
         """
         async with self._busy:
-            number = (await self.members())["last_id"] + 1
+            number = max((await self.members())["last_id"], self._last_removed) + 1
             name = f"r{number}"
             # One may be left over from an attempt of which it was not known whether it would succeed.
             left = self._run.configs.get(name)
@@ -96,6 +98,7 @@ class Changes:
             wish = {"remove": {"replica": int(name[1:])}}
             answer = await self._ask_for(wish, lambda members: name not in names(members), leaving=name)
             self._run.dismiss(name)
+            self._last_removed = max(self._last_removed, int(name[1:]))
             return answer | {"name": name}
 
     async def _ask_for(
@@ -158,7 +161,7 @@ def _can_tell(name: str, members: Mapping[str, Any], leaving: str) -> bool:
     if name == leaving:  # it may be needed until the others know that it has left
         return leaving in names(members)
     has_heard_of_it = not leaving or int(leaving[1:]) <= members["last_id"]
-    return has_heard_of_it or members["leader"] == name
+    return has_heard_of_it or members["leader"] == name  # if the leader has not, it never became a member
 
 
 def names(members: Mapping[str, Any]) -> list[str]:

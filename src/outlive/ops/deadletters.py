@@ -6,7 +6,15 @@
     POST /deadletters/{index}/drop     have all copies forget it; writes that were refused because of it go on.
                                        It takes ?force=true if that may lose an acknowledged write
 
-An undecided command is listed too. To drop it is to set it aside: then it is a dead letter like any other.
+What a drop does depends on the letter:
+
+    the letter                  the note    done when                   refused if
+    undecided, or ends later    SetAside    it is a dead letter         it was answered meanwhile
+    set aside                   Resume      this copy has forgotten it
+    one copy `alone` failed     Resume      the same                    writes are refused because of it by now
+    the copies differ           Resume      the log ends the halt       most copies lack a write, unless forced
+
+The refusals of a Resume are decided in the log (`Rulings.ignores`), since a copy may fail just before it.
 
 Whoever may read these pages reads what clients sent. So a request that a web page could have sent is refused, and on
 loopback one for another host too: a page may have had its own name lead here (DNS rebinding).
@@ -167,7 +175,7 @@ class DeadLetters:
         set_aside = self._rulings.of(reply.index) is not None
         if set_aside and reply.index not in self._applier.sessions.letters:
             return reply.outcome  # it was one of many, which have no letters of their own
-        dropped = await self._order(Resume(kept.index), self._still_kept(kept.index))
+        dropped = await self._order(Resume(kept.index, force=False), self._still_kept(kept))
         if set_aside:
             told, hint = json.loads(reply.outcome.body), f"it is letter {reply.index} now; mend the service first"
             return problem(reply.outcome.status, told["code"], told["title"], hint)
@@ -209,29 +217,29 @@ class DeadLetters:
         """
         index = kept.index
         if index != self._awaits_operator:
-            return _WOULD_LOSE if self._rulings.would_lose(index) and not force else await self._forget(kept)
+            return await self._forget(kept, force=force)
         if not await self._order(SetAside(index, has_retrial=True), lambda: index == self._awaits_operator):
             return _UNKNOWN
         return _json({"index": index, "done": "set aside"}) if self._rulings.of(index) else _ANSWERED
 
-    async def _forget(self, kept: Letter) -> Outcome:
-        index, is_alone, still_kept = kept.index, kept.cause == "alone", self._still_kept(kept.index)
+    async def _forget(self, kept: Letter, *, force: bool) -> Outcome:
+        note, still_kept = Resume(kept.index, for_good=kept.cause != "alone", force=force), self._still_kept(kept)
+        done = await self._order(note, lambda: still_kept() and not self._rulings.ignores(note))
+        if self._rulings.ignores(note):
+            return _WOULD_LOSE if note.for_good else _CHANGED
+        how = _REBUILT if self._halt_is_over(kept) else "dropped"
+        return _json({"index": kept.index, "done": how}) if done else _UNKNOWN
 
-        def has_changed() -> bool:
-            return is_alone and self._rulings.halts.is_in_force_after(self._applier.majority.ahead.known, index)
+    def _halt_is_over(self, kept: Letter) -> bool:
+        return kept.halts and self._rulings.halts.is_over(kept.index)
 
-        done = await self._order(Resume(index, for_good=not is_alone), lambda: still_kept() and not has_changed())
-        if has_changed():
-            return _CHANGED
-        how = _REBUILT if self._rulings.halts.is_over(index) else "dropped"
-        return _json({"index": index, "done": how}) if done else _UNKNOWN
-
-    def _still_kept(self, index: Index) -> Callable[[], bool]:
+    def _still_kept(self, dead_letter: Letter) -> Callable[[], bool]:
         """Return what says whether the letter is still there; a copy that is rebuilt meanwhile may not have it yet."""
+        index = dead_letter.index
         since = self._applier.majority.ahead.known  # not what is applied: that is 0 while this copy is down
 
         def kept() -> bool:
-            if self._rulings.halts.is_over(index):
+            if self._halt_is_over(dead_letter):
                 return False  # that takes as long as they need to execute the log
             halting = self._rulings.halting
             known = index in self._applier.sessions.letters or (halting is not None and halting.blamed == index)
@@ -280,7 +288,7 @@ _ANSWERED = problem(
 _WOULD_LOSE = problem(
     409,
     "would_lose",
-    "This write was acknowledged, and failed when most copies executed it again",
+    "Most copies have failed at an acknowledged write when they executed it again",
     "mend that first, or the write is lost; then drop it with --force (?force=true)",
 )
 _CHANGED = problem(

@@ -60,6 +60,10 @@ class Halts:
         """Return because of what the command at `index` is refused, None if it is not."""
         return next((halt.ruling for halt in self._all if halt.first <= index <= halt.last), None)
 
+    def is_in_force(self, blamed: Index) -> bool:
+        """Say whether writes are refused because of the command at `blamed`."""
+        return any(halt.is_in_force and halt.ruling.blamed == blamed for halt in self._all)
+
     def is_in_force_after(self, at: Index, blamed: Index) -> bool:
         """Say whether writes were refused because of the command at `blamed`, once the log was read up to `at`."""
         return any(halt.ruling.blamed == blamed and halt.first - 1 <= at <= halt.last for halt in self._all)
@@ -71,7 +75,7 @@ class Halts:
 
     def begin(self, first: Index, ruling: Ruling) -> None:
         """Refuse everything from `first` on, unless that is so already because of the same command."""
-        if not any(halt.is_in_force and halt.ruling.blamed == ruling.blamed for halt in self._all):
+        if not self.is_in_force(ruling.blamed):
             self._all.append(_Halt(first, FOR_EVER, ruling))
 
     def end(self, at: Index, blamed: Index) -> Index:
@@ -102,6 +106,9 @@ class Halts:
         return ruling
 
     def is_over(self, blamed: Index) -> bool:
-        """Say whether writes that were refused because of a command go on, if copies agree on what they answer anew."""
+        """Say whether writes that were refused because of a command go on, if copies agree on what they answer anew.
+
+        That stays true for good, also if the command gets a letter of another kind later.
+        """
         halts = [halt for halt in self._all if halt.ruling.blamed == blamed and halt.ruling.since]
         return bool(halts) and not any(halt.is_in_force for halt in halts)

@@ -87,6 +87,8 @@ class Resume(msgspec.Struct, frozen=True, array_like=True, tag=3):
     for_good: bool = True
     """Late complaints about this command are ignored. Not if one copy alone failed at it: others may yet. If they did
     so before this note and writes are refused, it has no effect."""
+    force: bool = True
+    """Writes go on even if most copies have failed at an acknowledged write."""
 
 
 Note = Report | SetAside | Unrepeatable | Resume

@@ -163,7 +163,7 @@ class Rulings:
         index have led to, for `reset` goes on from that. None is taken during a halt (see `checkpoints`).
         """
         if isinstance(note, Resume):
-            if not self.halts.is_in_force_after(at, note.index):  # else the copies still differ, or it came too late
+            if not self.halts.is_in_force_after(at, note.index):  # else the copies still differ, or it was ignored
                 sessions.drop(note.index, for_good=note.for_good)
         elif isinstance(note, SetAside) and (ruling := self.of(at)) is not None and ruling.blamed == at:
             sessions.keep(Letter(at, ruling.cause, ruling.differing, time_ms, b"", b"", b"", ruling.since))
@@ -181,10 +181,16 @@ class Rulings:
             return Letter(note.index, "differs", note.differing, time_ms, b"", note.request, note.body, note.since)
         return Letter(note.index, "alone", f"r{note.replica}: {note.differing}", time_ms, b"", note.request, note.body)
 
-    def would_lose(self, index: Index) -> bool:
-        """Say whether most copies have failed at an acknowledged write: once writes go on, they do so without it."""
+    def ignores(self, note: Resume) -> bool:
+        """Say whether a drop would have no effect now, since things are worse than the operator has seen."""
+        if not self.halts.is_in_force(note.index):
+            return False
+        return not note.for_good or (not note.force and self._most_lack_a_write())
+
+    def _most_lack_a_write(self, index: Index | None = None) -> bool:
+        """Say whether most copies have failed at an acknowledged write: at the one at `index`, if that is given."""
         voters = self._ahead.electorate
-        undone = {one.replica for one in self.unable.values() if one.index == index and one.undone}
+        undone = {one.replica for one in self.unable.values() if one.undone and index in (None, one.index)}
         return len({*voters.voters} - undone) < voters.majority
 
     def of(self, index: Index) -> Ruling | None:
@@ -363,7 +369,7 @@ class Rulings:
             self._set_aside_by_operator(at, note.index)
         elif isinstance(note, Unrepeatable):
             self._on_unrepeatable(at, note)
-        else:
+        elif not self.ignores(note):
             self._resume(at, note.index, for_good=note.for_good)
 
     def _set_aside_by_operator(self, at: Index, index: Index) -> None:
@@ -399,10 +405,9 @@ class Rulings:
             return
         self._dealt_with.discard(note.index)
         self.unable[note.replica] = note
-        voters = self._ahead.electorate
-        undone = [one for one in self.unable.values() if one.undone and one.replica in voters.voters]
-        if note.undone and len(voters.voters) - len(undone) >= voters.majority:
+        if note.undone and not self._most_lack_a_write():
             return
+        voters = self._ahead.electorate
         self.halts.begin(at + 1, Ruling(note.index, "differs", note.differing, note.since))
         if note.equal_until != FOR_EVER:
             self.on_snapshots_invalid(note.equal_until + 1, at)
@@ -416,9 +421,7 @@ class Rulings:
         If copies could not give the answers since then again, they are not held to them any more: the operator knows.
         But what clients were told of is lost only if most copies lack it.
         """
-        if not for_good and self.halts.is_in_force_after(at, index):
-            return  # the operator has seen that one copy failed, and knows of no halt
-        lost = self.would_lose(index)
+        lost = self._most_lack_a_write(index)
         if for_good:
             self._dealt_with.add(index)
         if self._disowned is not None and self._disowned.index == index:
