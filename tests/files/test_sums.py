@@ -134,6 +134,9 @@ async def test_a_replica_whose_disk_changed_a_byte_ends_and_gets_the_others_file
 ) -> None:
     """Also if its own log no longer leads there, while that of the others is whole."""
     monkeypatch.setattr(limits, "IMAGE_STORE_SECONDS", 0.1)
+    monkeypatch.setattr(limits, "COMPARE_PAUSE_SECONDS", 0.5)  # sums that come after the next slice don't count
+    # The executor also holds its image to the service's files. That would often mend it first.
+    monkeypatch.setattr("outlive.files.executor.Executor._compare_now_and_then", lambda _: asyncio.Event().wait())
     (trio.own / "large").write_bytes(os.urandom(300_000))
     await trio.start()
     await trio.ask("POST", "one")
