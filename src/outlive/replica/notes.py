@@ -88,7 +88,8 @@ class Resume(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """Late complaints about this command are ignored. Not if one copy alone failed at it: others may yet. If they did
     so before this note and writes are refused, it has no effect."""
     force: bool = True
-    """Writes go on even if most copies have failed at an acknowledged write."""
+    """Writes go on even if most copies have failed at an acknowledged write. The default is for notes that earlier
+    builds wrote: they must have the same effect in a replay."""
 
 
 Note = Report | SetAside | Unrepeatable | Resume
