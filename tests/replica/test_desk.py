@@ -26,6 +26,7 @@ from tests.replica.parts import (
 
 from outlive import limits
 from outlive.protocols.fields import HttpLimits
+from outlive.replica.admission import Admission
 from outlive.replica.answers import NOT_EXECUTED
 from outlive.replica.apply import Applier
 from outlive.replica.desk import KEY_IN_FLIGHT, NOT_READY, OVERLOADED, AnswerDesk
@@ -472,6 +473,15 @@ async def test_a_command_that_would_wait_too_long_is_refused_and_not_ordered(cop
     await until(lambda: copy.applier.applied == 202)
     assert (await answer(patient)).index == 202
     assert all(held)
+
+
+async def test_commands_on_their_way_to_the_log_count_as_waiting(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Admission, "too_late", lambda self, ahead, seconds: ahead >= 10)
+    copy.applier.holds, copy.ordering.chooses = 1, False
+    copy.ordering.deliver(batch_of(*map(command, range(6))))  # from the clients of other replicas
+    for _ in range(2):  # the first four are given up, and no longer count
+        replies = [copy.submit(seconds=0.05) for _ in range(6)]
+        assert [code(await answer(one)) for one in replies] == 4 * ["outcome_unknown"] + 2 * ["overloaded"]
 
 
 async def test_passed_calls_past_their_bound_leave_room_for_what_they_ask(

@@ -206,6 +206,8 @@ class AnswerDesk:
         self._admission = Admission(self._loop.time)
         self._waiters: dict[bytes, Waiter] = {}
         self._waiting_bytes = 0
+        self._newest_index: Index = 0
+        """The lowest index that the command which was taken last can get."""
         self._outbox: dict[bytes, Waiter] = {}
         """Commands to be proposed, by request id."""
         self._unagreed: deque[Waiter] = deque()
@@ -243,8 +245,7 @@ class AnswerDesk:
         if refusal is None and halt is not None:
             executed = self._applier.sessions.has_forgotten_answer(request_id)  # it must not come under a new key
             refusal = Reply(WINDOW_EXPIRED if executed else refusal_for(halt), 0, request_id)
-        ahead = max(self._ordering.last_index - self._applier.applied, len(self._waiters))
-        if refusal is None and self._admission.too_late(ahead, deadline - self._loop.time()):
+        if refusal is None and self._admission.too_late(self._ahead(), deadline - self._loop.time()):
             refusal = Reply(TOO_SLOW, 0, request_id)
         if refusal is not None:
             done(refusal)
@@ -260,6 +261,7 @@ class AnswerDesk:
             call.body,
         )
         waiter = Waiter(command, deadline, done, self._loop.time())
+        self._newest_index = self._log_end() + 1
         self._waiters[request_id] = waiter
         self._waiting_bytes += waiter.size
         self._submitted += 1
@@ -329,6 +331,18 @@ class AnswerDesk:
         if self.in_flight() >= limits.IN_FLIGHT_MAX or self._waiting_bytes >= limits.IN_FLIGHT_BYTES_MAX:
             return Reply(OVERLOADED, 0)
         return None
+
+    def _ahead(self) -> int:
+        """Return how many commands a new one would wait for, at least."""
+        return max(self._log_end() - self._applier.applied, len(self._waiters))
+
+    def _log_end(self) -> Index:
+        """Return how far the log will reach with the commands that were taken here and are not ordered yet.
+
+        Without them, all who come during one commit would see the same short queue, and be let in.
+        """
+        ordered = self._ordering.last_index
+        return max(ordered, min(self._newest_index, ordered + len(self._waiters)))  # one that was given up may be lost
 
     def _answer_of(self, request_id: bytes, fingerprint: bytes) -> Reply | None:
         """Return the stored answer of a request id, or the refusal of a second use while the first is under way."""
