@@ -168,7 +168,10 @@ class Lab:
 
     def ready(self, *numbers: int, seconds_max: float = READY_SECONDS_MAX) -> list[Replica]:
         """Wait until replicas, all that run if none is named, are ready, and return what they say."""
-        return eventually(lambda: self._all_ready(numbers), seconds_max, "replicas are ready")
+        try:
+            return eventually(lambda: self._all_ready(numbers), seconds_max, "replicas are ready")
+        except TimeoutError as error:
+            raise TimeoutError(f"{error}: {[self.status(number) for number in self.running()]}") from None
 
     def _all_ready(self, numbers: Sequence[int]) -> list[Replica]:
         said = [self.status(number) for number in numbers or self.running()]

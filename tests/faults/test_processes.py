@@ -20,6 +20,10 @@ pytestmark = pytest.mark.slow
 
 SEED = 1
 KILLS = 25
+CALM_SECONDS = 1.0
+"""Clients pause for up to so long after the storm. At full speed they write about as fast as a copy replays."""
+REPLAY_SECONDS_MAX = 60.0
+"""For a restart, the rests of an inquest into the kills, and the whole log."""
 VICTIM = 1
 DESCRIPTORS = 64
 
@@ -34,7 +38,8 @@ def test_kills_at_random_lose_nothing(consensus: Consensus, tmp_path: Path) -> N
 def storm_and_judge(lab: Lab) -> None:
     with Load(lab.urls(), CLIENTS, SEED) as load:
         kills = storm(lab, load, KILLS, random.Random(SEED))
-        lab.ready()
+        load.think_seconds = CALM_SECONDS
+        lab.ready(seconds_max=REPLAY_SECONDS_MAX)
         load.wait_progress(PROGRESS_SECONDS_MAX)
     judge(lab, load)
     judge_disks(lab)
