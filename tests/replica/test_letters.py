@@ -6,11 +6,15 @@ import json
 import re
 
 import pytest
-from tests.replica.parts import command
+from tests.replica.parts import ALONE, MemoryOrdering, TinyService, agreeing, batch_of, command, until
 
 from outlive import limits
+from outlive.protocols.fields import HttpLimits
+from outlive.replica.apply import Applied, Applier
+from outlive.replica.halts import Ruling
 from outlive.replica.letters import letter, refusal_for
 from outlive.replica.notes import Cause
+from outlive.replica.upstream import Upstream
 from outlive.types import Command
 
 
@@ -63,3 +67,19 @@ def test_a_long_path_does_not_cost_the_stored_refusal_its_code() -> None:
 
 def test_all_copies_tell_the_same() -> None:
     assert refusal_for(letter(7, command(1), "ended")) == refusal_for(letter(7, command(1), "ended"))
+
+
+async def test_a_write_that_is_refused_because_of_another_gets_no_letter(service: TinyService) -> None:
+    """A copy that has executed the one that differs has no letter of it before its rebuild, and still goes on."""
+    ordering, lane = MemoryOrdering(), Upstream(service.address, HttpLimits(), 1)
+    applier = Applier(ordering, lane, agreeing(ordering), 1, ALONE)
+    applied: list[Applied] = []
+    applier.on_applied, ordering.on_delivered = applied.append, applier.majority.ahead.look
+    applier.start()
+    ordering.deliver(batch_of(command(1)))
+    await until(lambda: applied)
+    applier.majority.rulings.halts.begin(1, Ruling(1, "differs", "body"))
+    ordering.deliver(batch_of(command(2)))
+    await lane.close()
+    assert not applier.sessions.letters
+    assert "`outlive deadletter drop 1`" in json.loads(applied[1].outcome.body)["hint"]

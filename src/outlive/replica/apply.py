@@ -25,7 +25,8 @@ from outlive.ordering import Ordering
 from outlive.protocols.canonical import delivery_bytes
 from outlive.protocols.problems import problem
 from outlive.replica.answers import UNKNOWN, to_request, without_fields
-from outlive.replica.letters import letter, refusal_for
+from outlive.replica.halts import Ruling
+from outlive.replica.letters import Letter, letter, refusal_for
 from outlive.replica.majority import Majority
 from outlive.replica.notes import FOR_EVER, note_of
 from outlive.replica.sessions import EXECUTE, SessionTable, Verdict
@@ -330,7 +331,15 @@ class Applier:
         if ruling is None:
             failure = self.majority.agreement.left_out(index)
             return Verdict(FAILED_BEFORE, final=True, digest=failure) if failure else EXECUTE
-        dead_letter = self.sessions.letters.get(ruling.blamed) or letter(index, command, ruling.cause, ruling.differing)
+        return self._refuse(index, command, ruling)
+
+    def _refuse(self, index: Index, command: Command, ruling: Ruling) -> Verdict:
+        """Return the verdict on a command that is set aside. Only the one that is to blame gets a letter."""
+        kept = self.sessions.letters.get(ruling.blamed)
+        if kept is None and ruling.blamed != index:  # this copy has executed that one, and is about to be rebuilt
+            nameless = Letter(ruling.blamed, ruling.cause, ruling.differing, command.time_ms, b"", b"", b"")
+            return Verdict(refusal_for(nameless), final=True)
+        dead_letter = kept or letter(index, command, ruling.cause, ruling.differing)
         return Verdict(refusal_for(dead_letter), final=True, letter=dead_letter)
 
     def _may_follow(self, turn: Turn, verdict: Verdict) -> bool:
