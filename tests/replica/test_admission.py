@@ -2,7 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import AsyncIterator
+
+import pytest
+from tests.replica.desk import Copy, answer, code, passed
+from tests.replica.parts import (
+    Request,
+    TinyService,
+    batch_of,
+    command,
+    until,
+)
+
 from outlive.replica.admission import Admission
+from outlive.types import NOOP
 
 
 class Clock:
@@ -74,3 +88,57 @@ def test_what_was_long_ago_is_forgotten() -> None:
     assert admission.too_late(450, 10.0)
     work(admission, clock, 0.001, 10_000)
     assert not admission.too_late(2000, 10.0)
+
+
+def test_a_service_that_was_too_slow_for_any_deadline_gets_to_show_that_it_is_fast_again() -> None:
+    clock = Clock()
+    admission = Admission(clock)
+    work(admission, clock, 20.0, 50)
+    assert admission.too_late(2, 10.0)
+    assert not admission.too_late(1, 10.0), "only a command that waits for another one is measured"
+
+
+# --- at the desk -----------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+async def copy(service: TinyService) -> AsyncIterator[Copy]:
+    copy = Copy(service)
+    yield copy
+    await copy.close()
+
+
+async def test_a_command_that_would_wait_too_long_is_refused_and_not_ordered(copy: Copy, service: TinyService) -> None:
+    async def slowly(request: Request, writer: asyncio.StreamWriter) -> None:
+        await passed(0.01)
+        await service.count(request, writer)
+
+    first = await answer(copy.submit(key=b"k"))
+    service.answer = slowly
+    held = [copy.submit() for _ in range(200)]
+    await until(lambda: copy.applier.applied > 100)
+    assert code(await answer(copy.submit(seconds=0.2))) == "overloaded"
+    assert (await answer(copy.submit(key=b"k", seconds=0.2))).outcome == first.outcome, "it need not wait"
+    patient = copy.submit()
+    await until(lambda: copy.applier.applied == 202)
+    assert (await answer(patient)).index == 202
+    assert all(held)
+
+
+async def test_commands_on_their_way_to_the_log_count_as_waiting(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Admission, "too_late", lambda self, ahead, seconds: ahead >= 10)
+    copy.applier.holds, copy.ordering.chooses = 1, False
+    copy.ordering.deliver(batch_of(*map(command, range(6))))  # from the clients of other replicas
+    for _ in range(2):  # the first four are given up, and no longer count
+        replies = [copy.submit(seconds=0.05) for _ in range(6)]
+        assert [code(await answer(one)) for one in replies] == 4 * ["outcome_unknown"] + 2 * ["overloaded"]
+
+
+async def test_the_idle_time_after_an_empty_batch_does_not_count(copy: Copy) -> None:
+    """A new leader orders one."""
+    copy.ordering.deliver(batch_of(command(1)), NOOP)
+    await passed(0.5)
+    await answer(copy.submit())
+    copy.applier.holds = 1
+    assert not any(copy.submit(seconds=0.1) for _ in range(40))
+    copy.desk.give_up()

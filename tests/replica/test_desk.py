@@ -7,15 +7,11 @@ from collections.abc import AsyncIterator
 
 import msgspec
 import pytest
+from tests.replica.desk import Copy, answer, code, passed
 from tests.replica.parts import (
-    ALONE,
     FINGERPRINT,
-    WORLD,
     Held,
-    MemoryOrdering,
-    Request,
     TinyService,
-    agreeing,
     batch_of,
     call,
     command,
@@ -25,75 +21,15 @@ from tests.replica.parts import (
 )
 
 from outlive import limits
-from outlive.protocols.fields import HttpLimits
-from outlive.replica.admission import Admission
 from outlive.replica.answers import NOT_EXECUTED
-from outlive.replica.apply import Applier
-from outlive.replica.desk import KEY_IN_FLIGHT, NOT_READY, OVERLOADED, AnswerDesk
+from outlive.replica.desk import KEY_IN_FLIGHT, NOT_READY, OVERLOADED
 from outlive.replica.letters import OLD_HALT, letter, refusal_for
-from outlive.replica.reads import Reads
 from outlive.replica.sessions import KEY_REUSED, SessionTable
-from outlive.replica.tunnels import Tunnels, Upgrade
-from outlive.replica.upstream import Upstream
-from outlive.types import Ballot, Batch, Command, Index, Outcome, ReadMode, ReplicaId, Reply
+from outlive.replica.tunnels import Upgrade
+from outlive.types import Ballot, Batch, Outcome, ReadMode, ReplicaId, Reply
 from outlive.wire import decode_batch
 
 OTHER = b"o" * 16
-
-
-class Copy:
-    """A replica over an order in memory and a service; it is ready as long as the test says so."""
-
-    def __init__(self, service: TinyService, log: list[Batch] | None = None) -> None:
-        self.ordering = MemoryOrdering(log)
-        self.ready, self.serves_stale = True, False
-        self._upstreams = [Upstream(service.address, HttpLimits(), size) for size in (1, 4, 4)]
-        self.majority = agreeing(self.ordering)
-        self.applier = Applier(self.ordering, self._upstreams[0], self.majority, 1, ALONE)
-        reads = Reads(
-            self.ordering,
-            self.applier,
-            self._upstreams[1],
-            self._upstreams[2],
-            exclusive=False,
-        )
-        self.tunnels = Tunnels(service.address, HttpLimits(), 1)
-        self.latencies: list[float] = []
-        self.desk = AnswerDesk(
-            self.ordering,
-            self.applier,
-            reads,
-            self.tunnels,
-            self,
-            WORLD,
-            self.latencies.append,
-        )
-        self.ordering.on_delivered = self.majority.ahead.look
-        self.applier.start()
-
-    def submit(
-        self, body: bytes = b"", key: bytes | None = None, fingerprint: bytes = FINGERPRINT, seconds: float = 60
-    ) -> list[Reply]:
-        """Submit a call; the list returned fills with its reply."""
-        replies: list[Reply] = []
-        deadline = asyncio.get_running_loop().time() + seconds
-        self.desk.submit(call(body), key, fingerprint, deadline, replies.append)
-        return replies
-
-    def read(self, mode: ReadMode = ReadMode.LINEARIZABLE, at_least: Index = 0, seconds: float = 60) -> list[Reply]:
-        replies: list[Reply] = []
-        deadline = asyncio.get_running_loop().time() + seconds
-        self.desk.read(call(method=b"GET"), mode, at_least, deadline, replies.append)
-        return replies
-
-    def proposed(self) -> list[Command]:
-        return [one for batch in self.ordering.proposed for one in decode_batch(batch)]
-
-    async def close(self) -> None:
-        self.desk.close()
-        await self.tunnels.close()
-        for one in self._upstreams:
-            await one.close()
 
 
 @pytest.fixture(autouse=True)
@@ -108,24 +44,6 @@ async def copy(service: TinyService) -> AsyncIterator[Copy]:
     copy = Copy(service)
     yield copy
     await copy.close()
-
-
-async def answer(replies: list[Reply]) -> Reply:
-    await until(lambda: replies)
-    assert len(replies) == 1
-    return replies[0]
-
-
-async def passed(seconds: float) -> None:
-    """Return after so long: what has not happened until then is not about to."""
-    end = asyncio.get_running_loop().time() + seconds
-    await until(lambda: asyncio.get_running_loop().time() > end)
-
-
-def code(reply: Reply) -> str:
-    document = msgspec.json.decode(reply.outcome.body)
-    assert document["status"] == reply.outcome.status
-    return str(document["code"])
 
 
 # --- the usual way ---------------------------------------------------------------------------------------------------
@@ -458,32 +376,6 @@ async def test_calls_past_the_bound_are_refused(copy: Copy, monkeypatch: pytest.
     assert copy.desk.in_flight() == 3
 
 
-async def test_a_command_that_would_wait_too_long_is_refused_and_not_ordered(copy: Copy, service: TinyService) -> None:
-    async def slowly(request: Request, writer: asyncio.StreamWriter) -> None:
-        await passed(0.01)
-        await service.count(request, writer)
-
-    first = await answer(copy.submit(key=b"k"))
-    service.answer = slowly
-    held = [copy.submit() for _ in range(200)]
-    await until(lambda: copy.applier.applied > 100)
-    assert code(await answer(copy.submit(seconds=0.2))) == "overloaded"
-    assert (await answer(copy.submit(key=b"k", seconds=0.2))).outcome == first.outcome, "it need not wait"
-    patient = copy.submit()
-    await until(lambda: copy.applier.applied == 202)
-    assert (await answer(patient)).index == 202
-    assert all(held)
-
-
-async def test_commands_on_their_way_to_the_log_count_as_waiting(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Admission, "too_late", lambda self, ahead, seconds: ahead >= 10)
-    copy.applier.holds, copy.ordering.chooses = 1, False
-    copy.ordering.deliver(batch_of(*map(command, range(6))))  # from the clients of other replicas
-    for _ in range(2):  # the first four are given up, and no longer count
-        replies = [copy.submit(seconds=0.05) for _ in range(6)]
-        assert [code(await answer(one)) for one in replies] == 4 * ["outcome_unknown"] + 2 * ["overloaded"]
-
-
 async def test_passed_calls_past_their_bound_leave_room_for_what_they_ask(
     copy: Copy, service: TinyService, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -578,3 +470,16 @@ async def test_the_statistics_add_up(copy: Copy) -> None:
     statistics = copy.desk.statistics()
     assert (statistics.submitted, statistics.proposed, statistics.executed) == (2, 2, 2)
     assert (statistics.replayed, statistics.sessions, statistics.in_flight) == (2, 2, 0)
+
+
+async def test_a_retry_is_not_refused_for_the_age_of_the_first_try(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "SESSION_WINDOW", 2)
+    copy.ordering.deliver(batch_of(command(1), command(2)))
+    await until(lambda: copy.applier.applied == 2)
+    copy.ordering.chooses = False
+    replies = copy.submit(key=b"k")
+    await until(copy.proposed)
+    retry = copy.proposed()[0]
+    copy.ordering.deliver(batch_of(msgspec.structs.replace(retry, stamp=0, seed=0), retry))
+    reply = await answer(replies)
+    assert (reply.index, reply.outcome.body) == (4, b"3")

@@ -43,5 +43,8 @@ class Admission:
         self._busy_since = None
 
     def too_late(self, ahead: int, seconds: float) -> bool:
-        """Say whether a command behind `ahead` others should be refused, if its client waits for `seconds`."""
-        return ahead * self._seconds / self._commands > seconds * ADMISSION_SHARE
+        """Say whether a command behind `ahead` others should be refused, if its client waits for `seconds`.
+
+        One may always wait. Only then is the time of a command measured, so an estimate that is too high would stay.
+        """
+        return ahead > 1 and ahead * self._seconds / self._commands > seconds * ADMISSION_SHARE

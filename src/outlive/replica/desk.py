@@ -153,13 +153,25 @@ class Waiter:
         self.leadership: Ballot | None = None
         """Under which it was offered last: under another one it may be forgotten, for it went to who led before."""
         self.horizon: Slot | None = None
-        """Once applied so far without having met the command, it is proposed again."""
+        """The end of the log when the command first seemed lost. If it is not met up to there, it is proposed again."""
         self.applied_at: Index = 0
         """Where this copy came to it in the log, be that a repeat. The reply leaves once that much is agreed."""
         self.executed_at: Index = 0
         """Where this copy executed it; 0 if it has not, or gave an earlier answer again."""
         self.reply: Reply | None = None
         """This copy's answer, until a majority gave the same."""
+
+    def is_answered_by(self, applied: Applied) -> bool:
+        """Say whether what came of a command with the same request id holds for this one.
+
+        that command is                    it holds
+        this one, or a repeat of it        yes
+        another try of the same request    yes, as a replay; not if it is refused for its age: ours may be younger
+        another request under the key      no: ours is refused in its own turn
+        """
+        command = applied.command
+        too_old = command.seed != self.seed and applied.outcome is WINDOW_EXPIRED
+        return command.fingerprint == self.fingerprint and not too_old
 
 
 class DeskStatistics(NamedTuple):
@@ -238,17 +250,9 @@ class AnswerDesk:
         """
         request_id = self._world.rng.randbytes(ID_BYTES) if key is None else blake2b(key, digest_size=ID_BYTES).digest()
         fingerprint = fingerprint if key is not None else b""
-        refusal = self._refusal() or self._answer_of(request_id, fingerprint)
-        if refusal is None and not self._ordering.writable:
-            refusal = Reply(DISK_FULL, 0, request_id)
-        halt = self._applier.sessions.halt
-        if refusal is None and halt is not None:
-            executed = self._applier.sessions.has_forgotten_answer(request_id)  # it must not come under a new key
-            refusal = Reply(WINDOW_EXPIRED if executed else refusal_for(halt), 0, request_id)
-        if refusal is None and self._admission.too_late(self._ahead(), deadline - self._loop.time()):
-            refusal = Reply(TOO_SLOW, 0, request_id)
-        if refusal is not None:
-            done(refusal)
+        reply = self._refusal() or self._answer_of(request_id, fingerprint) or self._why_not_order(request_id, deadline)
+        if reply is not None:
+            done(reply)
             return
         command = Command(
             request_id,
@@ -332,14 +336,26 @@ class AnswerDesk:
             return Reply(OVERLOADED, 0)
         return None
 
+    def _why_not_order(self, request_id: bytes, deadline: float) -> Reply | None:
+        """Return the refusal of a new command, if there is one."""
+        if not self._ordering.writable:
+            return Reply(DISK_FULL, 0, request_id)
+        if (halt := self._applier.sessions.halt) is not None:
+            executed = self._applier.sessions.has_forgotten_answer(request_id)  # it must not come under a new key
+            return Reply(WINDOW_EXPIRED if executed else refusal_for(halt), 0, request_id)
+        if self._admission.too_late(self._ahead(), deadline - self._loop.time()):
+            return Reply(TOO_SLOW, 0, request_id)
+        return None
+
     def _ahead(self) -> int:
         """Return how many commands a new one would wait for, at least."""
         return max(self._log_end() - self._applier.applied, len(self._waiters))
 
     def _log_end(self) -> Index:
-        """Return how far the log will reach with the commands that were taken here and are not ordered yet.
+        """Return how far the log will reach at least, with the commands that were taken here and are not ordered yet.
 
-        Without them, all who come during one commit would see the same short queue, and be let in.
+        If it ends at 100 and five are taken, that is 105, until the log is longer. Without those five, all who come
+        during one commit would see the same short queue, and be let in.
         """
         ordered = self._ordering.last_index
         return max(ordered, min(self._newest_index, ordered + len(self._waiters)))  # one that was given up may be lost
@@ -412,11 +428,10 @@ class AnswerDesk:
 
     def _on_applied(self, applied: Applied) -> None:
         self._take_back()
-        self._admission.applied(more=bool(self._applier.in_flight or self._applier.backlog))
+        self._admission.applied(more=applied.index < self._ordering.last_index)
         command = applied.command
         waiter = self._waiters.get(command.request_id)
-        # Another request under the same key may come before ours; it is ours only if it is the same request.
-        if waiter is not None and waiter.reply is None and waiter.fingerprint == command.fingerprint:
+        if waiter is not None and waiter.reply is None and waiter.is_answered_by(applied):
             first = self._applier.sessions.find(command.request_id)
             index = first.index if first and applied.replayed else applied.index
             replayed = applied.replayed or command.seed != waiter.seed
