@@ -307,6 +307,12 @@ async def test_a_stored_outcome_can_be_asked_for(door: Door) -> None:
     assert door.replica.calls == []
 
 
+async def test_a_replica_that_cannot_tell_an_outcome_now_says_so(door: Door) -> None:
+    door.replica.outcomes[ID] = Reply(Outcome(503, b"", b"not ready"), 0)
+    answer = await ask(door, b"GET /.well-known/outlive/outcomes/" + ID.hex().encode())
+    assert (answer.status, answer.body) == (503, b"not ready")
+
+
 @pytest.mark.parametrize("name", [b"00" * 16, b"", b"zz" * 16, b"00", b"../x", b"00" * 17])
 async def test_an_outcome_that_is_not_known(door: Door, name: bytes) -> None:
     answer = await ask(door, b"GET /.well-known/outlive/outcomes/" + name)

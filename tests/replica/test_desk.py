@@ -215,6 +215,9 @@ async def test_the_outcome_of_an_earlier_request_can_be_asked_for(copy: Copy) ->
     found = copy.desk.outcome(first.request_id)
     assert found == Reply(first.outcome, 1, first.request_id, replayed=True)
     assert copy.desk.outcome(b"?" * 16) is None
+    copy.ready = False
+    assert (copy.desk.outcome(first.request_id), copy.desk.outcome(b"?" * 16)) == (found, Reply(NOT_READY, 0))
+    copy.ready = True
 
 
 # --- refusals that tell the truth ------------------------------------------------------------------------------------

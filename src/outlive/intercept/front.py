@@ -81,7 +81,7 @@ class Desk(Protocol):
         ...
 
     def outcome(self, request_id: bytes) -> Reply | None:
-        """Return what became of a call, if that is still stored."""
+        """Return what became of a call, if that is still stored; a refusal, with index 0, if it can't tell now."""
         ...
 
 
@@ -226,6 +226,8 @@ class Front:
         if reply is None:
             hint = "It was never executed here, is not executed yet, or its outcome is no longer stored."
             return problem(404, "unknown_request", "No such outcome is stored", hint)
+        if not reply.index:
+            return reply.outcome
         state = {"request_id": digits.decode(), "index": reply.index, "status": reply.outcome.status}
         return Outcome(200, _JSON, msgspec.json.encode(state))
 

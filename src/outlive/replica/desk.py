@@ -295,10 +295,13 @@ class AnswerDesk:
             self._tunnels.open(call, accept, deadline, done)
 
     def outcome(self, request_id: bytes) -> Reply | None:
-        """Return what came of an earlier request, if this copy has executed it and still knows."""
+        """Return what came of an earlier request, if this copy has executed it and still knows.
+
+        A copy that is not ready refuses to say that it does not know: it may not have come that far in its replay.
+        """
         session = self._applier.sessions.find(request_id)
         if session is None or session.index > self._agreement.may_leave:
-            return None
+            return None if self._readiness.ready else Reply(NOT_READY, 0)
         return Reply(session.outcome, session.index, request_id, replayed=True)
 
     def in_flight(self) -> int:
