@@ -178,6 +178,24 @@ async def test_a_service_that_was_never_idle_can_hang_too(monkeypatch: pytest.Mo
         await cut(writer)
 
 
+async def test_a_new_service_is_asked_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its first read may hang it before the next beat, and it would pass for one that is silent by nature."""
+    monkeypatch.setattr(limits, "SERVICE_BEAT_SECONDS", 60)
+    asked = asyncio.Event()
+
+    def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        asked.set()
+        writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        async with beating(Heartbeat(address, "", lambda: False, never)) as heartbeat:
+            for _ in range(2):
+                heartbeat.reset()
+                await until(asked.is_set)
+                asked.clear()
+
+
 async def test_only_who_ever_gave_a_sign_is_missed(monkeypatch: pytest.MonkeyPatch) -> None:
     """Some servers never close a connection on which nothing more will come."""
     monkeypatch.setattr(limits, "SERVICE_SIGN_SECONDS_MAX", 0.05)

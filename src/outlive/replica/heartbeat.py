@@ -157,6 +157,11 @@ class Heartbeat:
 
     `silent` says that it gave none, `hung` that it gave none for so long that it has to be started anew. `heard_at`
     tells when it last answered a call, which is as good as a sign.
+
+        the service                  is asked               a missed sign
+        has never given one          if due, or it is new   does not count: it may be silent by nature
+        has given one                if due                 counts, and a few in a row make it `silent`
+        is `silent`, so not ready    every time             counts, and more of them make it `hung`
     """
 
     def __init__(self, address: str, ready: str, due: Callable[[], bool], heard_at: Callable[[], float]) -> None:
@@ -165,10 +170,13 @@ class Heartbeat:
         self._due = due
         self._heard_at = heard_at
         self._loop = asyncio.get_running_loop()
+        self._is_new = asyncio.Event()
         self.reset()
 
     def reset(self) -> None:
-        """Another service is there."""
+        """Another service is there. Without a ready path it is asked at once, before a read can hang it."""
+        if not self._ready:
+            self._is_new.set()
         self._gave_one = bool(self._ready)
         """What never gave a sign may be silent by nature: some servers keep half-closed connections."""
         self._early_tries = EARLY_TRIES
@@ -190,7 +198,10 @@ class Heartbeat:
     async def run(self) -> None:
         """Ask for ever; ends by being cancelled."""
         while True:
-            await asyncio.sleep(limits.SERVICE_BEAT_SECONDS)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(limits.SERVICE_BEAT_SECONDS):
+                    await self._is_new.wait()
+            self._is_new.clear()
             if self._due() or self.silent or (self._early_tries and not self._gave_one):
                 await self._ask()
 

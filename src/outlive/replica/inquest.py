@@ -54,7 +54,7 @@ class Inquest:
         self._good = self._bad = 0
         """In question are the commands after the first, up to the second."""
         self._ends = 0
-        """How many lives in a row have ended with those in question."""
+        """How many lives in a row have ended with those in question: 1 is noted, 2 suspected, more halved or tried."""
         self._tried = 0
         """How often the service outlived a trial of `good`, and not `bad`, the only one that is left."""
         self._command: Command | None = None
@@ -98,7 +98,8 @@ class Inquest:
             log.error("the service ends by itself, and no request explains it", hint=INNOCENT_HINT)
             self._close()
         else:
-            self._good, self._bad, self._ends = since, last, int(since < last)
+            self._good, self._bad = since, last
+            self._ends = 1 if since < last else 0  # a service that had been idle leaves nothing in question
 
     async def go_on(self) -> None:
         """Have the service outlive one more rest. If it ends, that is told to `service_ended`."""

@@ -357,7 +357,7 @@ class Upstream:
         self._events_seconds_max = events_seconds_max
         self._loop = asyncio.get_running_loop()
         self._with_room: list[Connection] = []
-        """Connections with room for a call; the one used last is used next."""
+        """Connections that had room for a call when last used, and may have closed since. The last is used next."""
         self._full: dict[Connection, None] = {}
         """Those without, in the order in which they came to be so."""
         self._connecting: set[asyncio.Task[None]] = set()
@@ -514,7 +514,7 @@ class Upstream:
         return bool(self._queue)
 
     def _send(self, connection: Connection, waiting: _Waiting) -> None:
-        """Send on the last of the idle connections."""
+        """Send on the last of the connections with room."""
         resets = self._resets
         connection.call(
             waiting.data, waiting.method, lambda answer: self._answered(connection, waiting, answer, resets)

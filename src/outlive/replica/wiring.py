@@ -22,6 +22,8 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Drill         copies that hold different states    Majority, which has Rulings refuse all writes
     Transfer      a snapshot that leads further        Recovery
 
+Nobody tells AnswerDesk that the service is gone. It sees that `Applier.stretch` has grown, and forgets its answers.
+
 Questions are set the same way. The lane asks Majority whether to be `patient` with a command that a peer has executed.
 Rulings asks Reads whether the service `is_reading`, before it lets a suspect in. Two questions take real
 directories and processes, so `ops/compose.py` sets them: `Recovery.can_be_emptied` and `Checkpoints.has_new_worker`.
