@@ -19,8 +19,9 @@ from outlive.ops.deadletters import DeadLetters
 from outlive.protocols.fields import HttpLimits
 from outlive.protocols.requests import Request as Parsed
 from outlive.protocols.requests import RequestParser
+from outlive.replica.agreement import Agreement
 from outlive.replica.letters import Letter
-from outlive.replica.majority import MajorityOptions
+from outlive.replica.majority import MajorityOptions, Trouble
 from outlive.replica.notes import Note, Resume, SetAside, Unrepeatable, note_command, note_of
 from outlive.replica.options import CopyOptions
 from outlive.replica.wiring import Copy
@@ -163,6 +164,27 @@ async def test_what_still_ends_the_service_is_set_aside_again_and_what_is_mended
     assert answer["index"] > second
     assert desk.tiny.bodies() == [POISON.body]
     assert await desk.rows() == []
+
+
+async def test_a_retry_that_is_set_aside_after_its_answer_here_takes_the_place_of_its_letter(
+    desk: Desk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its sender hears so before the rebuild, when this copy has no letter of it yet."""
+    first = (await desk.submit(POISON)).index
+    await until(lambda: desk.copy.recovery.ready)
+    desk.mended, majority = True, desk.copy.majority
+    rebuild, troubles = majority.on_rebuild, list[Trouble]()
+    majority.on_rebuild = troubles.append
+    with monkeypatch.context() as patch:
+        patch.setattr(Agreement, "may_leave", 0)  # as if the other copies had ended at it
+        applied = desk.copy.applier.applied
+        retrying = asyncio.create_task(desk.ask(f"POST /deadletters/{first}/retry"))
+        await until(lambda: desk.copy.applier.applied > applied)
+        majority.rulings.tell(SetAside(applied + 1))
+        await until(lambda: troubles and not desk.copy.desk.in_flight())
+    rebuild(troubles[0])
+    assert f"it is letter {applied + 1} now" in (await retrying)[1]["hint"]
+    assert [row["index"] for row in await desk.rows()] == [applied + 1]
 
 
 async def test_a_letter_that_is_not_needed_is_dropped(desk: Desk) -> None:

@@ -24,6 +24,7 @@ from outlive import limits
 from outlive.replica.answers import NOT_EXECUTED
 from outlive.replica.desk import KEY_IN_FLIGHT, NOT_READY, OVERLOADED
 from outlive.replica.letters import OLD_HALT, letter, refusal_for
+from outlive.replica.notes import FOR_EVER, SetAside, note_command
 from outlive.replica.sessions import KEY_REUSED, SessionTable
 from outlive.replica.tunnels import Upgrade
 from outlive.types import Ballot, Batch, Outcome, ReadMode, ReplicaId, Reply
@@ -486,3 +487,19 @@ async def test_a_retry_is_not_refused_for_the_age_of_the_first_try(copy: Copy, m
     copy.ordering.deliver(batch_of(msgspec.structs.replace(retry, stamp=0, seed=0), retry))
     reply = await answer(replies)
     assert (reply.index, reply.outcome.body) == (4, b"3")
+
+
+async def test_an_answer_in_a_retrial_leaves_only_once_that_is_compared(copy: Copy) -> None:
+    """Such answers are excused one by one, so this copy would not notice that the others gave another."""
+    copy.applier.until = 0
+    copy.ordering.deliver(batch_of(command(1)))
+    replies = copy.submit(key=b"k")
+    await until(lambda: copy.ordering.last_index == 2)
+    copy.ordering.deliver(batch_of(note_command(SetAside(1, has_retrial=True), OTHER, 0, 0)))
+    copy.applier.until = 2
+    copy.applier.advance()
+    await until(lambda: copy.majority.agreement.confirmed == 2)
+    assert (replies, copy.desk.outcome(copy.proposed()[0].request_id)) == ([], None)
+    copy.applier.until = FOR_EVER
+    copy.applier.advance()
+    assert (await answer(replies)).outcome.body == b"1"

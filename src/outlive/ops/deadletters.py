@@ -159,7 +159,14 @@ class DeadLetters:
     # --- what is done about it ---------------------------------------------------------------------------------------
 
     async def _retry(self, kept: Letter) -> Outcome:
-        """Return what the service answers now, or the refusal if it was not executed this time either."""
+        """Return what the service answers now, or the refusal if it was not executed this time either.
+
+        the retry                             the old letter
+        is executed                           is dropped
+        is set aside, and gets a letter       is dropped
+        is refused with all other writes      stays
+        is not ordered, or not in time        stays
+        """
         if kept.index == self._awaits_operator:
             return _UNDECIDED
         if not kept.method:
@@ -173,14 +180,20 @@ class DeadLetters:
         if not reply.index:
             return reply.outcome
         set_aside = self._rulings.of(reply.index) is not None
-        if set_aside and reply.index not in self._applier.sessions.letters:
-            return reply.outcome  # it was one of many, which have no letters of their own
+        if set_aside and not self._has_letter(reply):
+            return reply.outcome
         dropped = await self._order(Resume(kept.index, force=False), self._still_kept(kept))
         if set_aside:
             told, hint = json.loads(reply.outcome.body), f"it is letter {reply.index} now; mend the service first"
             return problem(reply.outcome.status, told["code"], told["title"], hint)
         status, head, body = reply.outcome.status, reply.outcome.head.decode("latin-1"), reply.outcome.body
         return _json({"index": reply.index, "status": status, "head": head, "body": body, "dropped": dropped})
+
+    def _has_letter(self, reply: Reply) -> bool:
+        """Say whether a retry that was set aside has a letter of its own, or gets one when this copy is rebuilt."""
+        ruling = self._rulings.of(reply.index)
+        gets_one = not reply.replayed and ruling is not None and ruling.blamed == reply.index
+        return gets_one or reply.index in self._applier.sessions.letters
 
     def _is_halted(self, reply: Reply) -> bool:
         """Say whether a retry came while all writes were refused."""

@@ -22,7 +22,7 @@ These indices say how far things are. Always confirmed <= agreed <= ledger.last.
 `executed` is behind `agreed` in a replay, and ahead of it while the peers' answers are on their way.
 
     ledger.last   the last answer known here, this copy's own or an agreed one
-    agreed        a majority gave the answers up to here
+    agreed        a majority gave the answers up to here; it goes back only if an operator drops a failed command
     executed      the last command that this copy has answered since its service was started
     confirmed     this copy gave the agreed answers up to here: the earlier of the two, less if it differs
     may_leave     the same; where answers leave at once, `executed`, less if it differs

@@ -208,6 +208,7 @@ class AnswerDesk:
         """Has another replica answer a read, if it should; says whether it does."""
         self._ordering = ordering
         self._applier = applier
+        self._majority = applier.majority
         self._agreement = applier.majority.agreement
         self._reads = reads
         self._tunnels = tunnels
@@ -300,7 +301,7 @@ class AnswerDesk:
         A copy that is not ready refuses to say that it does not know: it may not have come that far in its replay.
         """
         session = self._applier.sessions.find(request_id)
-        if session is None or session.index > self._agreement.may_leave:
+        if session is None or session.index > self._majority.may_answer:
             return None if self._readiness.ready else Reply(NOT_READY, 0)
         return Reply(session.outcome, session.index, request_id, replayed=True)
 
@@ -370,7 +371,7 @@ class AnswerDesk:
         session = self._applier.sessions.find(request_id)
         if session is None:
             return None
-        if session.index > self._agreement.may_leave:
+        if session.index > self._majority.may_answer:
             return Reply(KEY_IN_FLIGHT, 0, request_id)
         if session.fingerprint != fingerprint:
             return Reply(KEY_REUSED, session.index, request_id)
@@ -457,8 +458,8 @@ class AnswerDesk:
     def _release(self) -> None:
         """Answer those whose command, and all before it, a majority answered as this copy did."""
         self._take_back()
-        may_leave = self._agreement.may_leave
-        while self._unagreed and self._unagreed[0].applied_at <= may_leave:
+        may_answer = self._majority.may_answer
+        while self._unagreed and self._unagreed[0].applied_at <= may_answer:
             waiter = self._unagreed.popleft()
             reply = waiter.reply
             if reply is not None and self._waits(waiter):
@@ -507,10 +508,9 @@ class AnswerDesk:
 
         The rebuild would tell the same, after its deadline. For a command that failed here, only the rebuild does.
         """
-        majority = self._applier.majority
-        if (letter := majority.last_set_aside) is None or not waiter.executed_at:
+        if (letter := self._majority.last_set_aside) is None or not waiter.executed_at:
             return None
-        ruling = majority.rulings.of(waiter.executed_at)
+        ruling = self._majority.rulings.of(waiter.executed_at)
         return refusal_for(letter) if ruling and ruling.blamed == letter.index else None
 
     def _expire(self, request_id: bytes, waiter: Waiter) -> None:

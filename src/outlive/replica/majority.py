@@ -245,6 +245,15 @@ class Majority:
             self.wrong.set(index)
 
     @property
+    def may_answer(self) -> Index:
+        """The last command whose answer a client may get. Answers in a retrial are compared only at its end."""
+        last = self.agreement.may_leave
+        for retrial in self.rulings.retrials.values():
+            if retrial.first <= last < retrial.at:
+                last = retrial.first - 1
+        return last
+
+    @property
     def may_be_lost(self) -> str:
         """Name the last request that most copies fail now, and that may have succeeded before they forgot about it."""
         return next((what for index, what in reversed(self._maybe_lost) if self.agreement.is_agreed_failure(index)), "")

@@ -6,6 +6,9 @@ writes go on, all copies are rebuilt from before that command. The note that sai
 of all that it answered since, and a majority has to give the same one, as to any command.
 
 So it is when an operator sets a command aside: what came after it may be answered otherwise from then on.
+
+Until the note is compared, no answer of a retrial leaves (`Majority.may_answer`) and no snapshot is taken
+(`checkpoints`).
 """
 
 from __future__ import annotations

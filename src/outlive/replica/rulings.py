@@ -494,7 +494,9 @@ class Rulings:
     def _look_for_undecided(self, index: Index, now: float) -> None:
         """Tell of the first command that is not agreed, if it is in question and nothing comes of that for long."""
         executed = self._agreement.executed
-        awaits_trial = executed < index - 1 or executed < index == self._trying  # or its end, which may take minutes
+        replays = executed < index - 1
+        is_on_trial = executed < index == self._trying  # which may take minutes
+        awaits_trial = replays or is_on_trial
         if self._next.at != index or awaits_trial or self.of(index) is not None or not self.is_suspect(index):
             self._next, self.undecided = _Since(index, now), 0
         elif not self.undecided and now - self._next.began_at > limits.UNDECIDED_SECONDS:
