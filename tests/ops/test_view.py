@@ -227,7 +227,8 @@ def test_an_answered_command_that_ends_the_service_later_is_not_called_undecided
     stuck = READY | {"name": "r2", "state": "replaying", "undecided": 5, "ends_later": True}
     (alone,) = view.troubles([stuck, READY | {"applied": 4}])
     assert alone.startswith("r2 can't go on: the service ends soon after command 5, which was answered; mend")
-    assert "is in the state of r1;" in view.troubles([stuck, READY | {"applied": 5}])[0]
+    (one,) = view.troubles([stuck, READY | {"applied": 5}])
+    assert one.endswith("is in the state of r1; mend it, and add --keep-log, or replace r2 if it ends only there")
     assert view.troubles([stuck | {"had_failed": True}])[0].endswith("or `outlive deadletter drop 5`")
 
 

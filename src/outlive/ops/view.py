@@ -141,7 +141,8 @@ def _obstacle(row: Row, rows: Sequence[Row]) -> str:
         return f"command {index} ends the service now, and had failed with a 5xx when it was first executed; {way_out}"
     past = [other["name"] for other in rows if other.get("state") == "ready" and other["applied"] >= index]
     others = f", and is in the state of {', '.join(past)}" if past else ""
-    return f"the service ends soon after command {index}, which was answered{others}; mend it, and add --keep-log"
+    way_out = "mend it, and add --keep-log" + (f", or replace {row['name']} if it ends only there" if past else "")
+    return f"the service ends soon after command {index}, which was answered{others}; {way_out}"
 
 
 def troubles(rows: Sequence[Row]) -> list[str]:
