@@ -21,8 +21,7 @@ FEW = 30
 WRITES = 300
 """Three times as many as are answered before the first deadlines."""
 RECOVERY_SECONDS_MAX = 5.0
-RETRY_SECONDS = 0.5
-"""Any shorter, and the refusals take the processor away from the writes on a busy machine."""
+RETRY_SECONDS = 0.2
 
 
 class Crowd:

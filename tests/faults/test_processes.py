@@ -21,9 +21,7 @@ pytestmark = pytest.mark.slow
 SEED = 1
 KILLS = 25
 CALM_SECONDS = 1.0
-"""Clients pause for up to so long after the storm. At full speed they write about as fast as a copy replays."""
-REPLAY_SECONDS_MAX = 60.0
-"""For a restart, the rests of an inquest into the kills, and the whole log."""
+"""Clients pause for up to so long after the storm. A copy gains on them only if it replays faster."""
 VICTIM = 1
 DESCRIPTORS = 64
 
@@ -39,7 +37,7 @@ def storm_and_judge(lab: Lab) -> None:
     with Load(lab.urls(), CLIENTS, SEED) as load:
         kills = storm(lab, load, KILLS, random.Random(SEED))
         load.think_seconds = CALM_SECONDS
-        lab.ready(seconds_max=REPLAY_SECONDS_MAX)
+        lab.ready()
         load.wait_progress(PROGRESS_SECONDS_MAX)
     judge(lab, load)
     judge_disks(lab)
