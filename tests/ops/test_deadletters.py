@@ -303,6 +303,15 @@ async def test_an_undecided_command_is_set_aside_by_an_operator(
     await desk.close()
 
 
+async def test_an_acknowledged_write_is_undone_only_by_force(desk: Desk) -> None:
+    reply = await desk.submit(HARMLESS)
+    rulings = desk.copy.majority.rulings
+    rulings.fatal = Letter(reply.index, "ends later", "", 0, HARMLESS.method, HARMLESS.head, HARMLESS.body)
+    status, refusal = await desk.ask(f"POST /deadletters/{reply.index}/drop")
+    assert (status, refusal["code"], desk.notes(SetAside)) == (409, "would_lose", 0)
+    assert (await desk.ask(f"POST /deadletters/{reply.index}/drop?force=true"))[1]["done"] == "set aside"
+
+
 # --- who may ask -----------------------------------------------------------------------------------------------------
 
 

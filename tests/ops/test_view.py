@@ -229,7 +229,7 @@ def test_an_answered_command_that_ends_the_service_later_is_not_called_undecided
     assert alone.startswith("r2 can't go on: the service ends soon after command 5, which was answered; mend")
     (one,) = view.troubles([stuck, READY | {"applied": 5}])
     assert one.endswith("is in the state of r1; mend it, and add --keep-log, or replace r2 if it ends only there")
-    assert view.troubles([stuck | {"had_failed": True}])[0].endswith("or `outlive deadletter drop 5`")
+    assert view.troubles([stuck | {"had_failed": True}])[0].endswith("or `outlive deadletter drop --force 5`")
 
 
 def test_status_repeats_that_the_cross_check_came_to_no_result() -> None:

@@ -21,7 +21,7 @@ from tests.replica.parts import (
 )
 
 from outlive import limits
-from outlive.replica.answers import NOT_EXECUTED
+from outlive.replica.answers import NOT_EXECUTED, to_request
 from outlive.replica.desk import KEY_IN_FLIGHT, NOT_READY, OVERLOADED
 from outlive.replica.letters import OLD_HALT, letter, refusal_for
 from outlive.replica.notes import FOR_EVER, SetAside, note_command
@@ -499,7 +499,18 @@ async def test_an_answer_in_a_retrial_leaves_only_once_that_is_compared(copy: Co
     copy.applier.until = 2
     copy.applier.advance()
     await until(lambda: copy.majority.agreement.confirmed == 2)
-    assert (replies, copy.desk.outcome(copy.proposed()[0].request_id)) == ([], None)
+    assert (replies, copy.desk.outcome(copy.proposed()[0].request_id)) == ([], Reply(NOT_READY, 0))
     copy.applier.until = FOR_EVER
     copy.applier.advance()
     assert (await answer(replies)).outcome.body == b"1"
+
+
+async def test_a_refusal_that_is_left_out_has_the_digest_of_one_that_is_executed(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An excused digest tells nothing of the request. A retrial hashes the bytes, and equal copies would differ."""
+    refused, taken = copy.majority.digest_of(Outcome(404, b"", b"")), list[bytes]()
+    monkeypatch.setattr(copy.majority.agreement, "left_out", lambda index: refused)
+    monkeypatch.setattr(copy.majority.agreement, "record", lambda index, digest, more: taken.append(digest))
+    copy.ordering.deliver(batch_of(msgspec.structs.replace(command(1), request_id=OTHER)))
+    assert taken == [to_request(OTHER, refused)]

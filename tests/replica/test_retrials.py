@@ -172,6 +172,35 @@ async def test_copies_are_held_to_what_they_answer_after_a_command_was_undone(un
     assert (undone.troubles[ONE][0].why, undone.troubles[ONE][0].parts) == (IN_A_REPLAY, {})
 
 
+async def test_a_drop_that_is_ordered_twice_has_one_retrial(undone: Three) -> None:
+    """Copies are not rebuilt for the second. They would answer UNKNOWN, and histories would never be compared again."""
+    execute_without_the_first(undone, ONE, 201)
+    view = undone.views[ONE]
+    view.rulings.tell(SetAside(1, has_retrial=True))
+    await until(lambda: view.ahead.known == 4)
+    assert view.heed(4).digest == NOT_EXECUTED
+
+
+async def test_the_answers_of_a_retrial_that_failed_do_not_leave(undone: Three) -> None:
+    for me in (ONE, TWO, THREE):
+        execute_without_the_first(undone, me, 200 + me)
+    await until(lambda: all(view.rulings.halting for view in undone.views.values()))
+    view = undone.views[ONE]
+    execute_without_the_first(undone, ONE, 201)
+    await until(lambda: view.agreement.confirmed == 3)
+    assert not view.may_answer(2)
+    assert view.may_answer(1), "refusals have to get out"
+
+
+async def test_a_retrial_that_ends_within_another_is_compared_with_that(undone: Three) -> None:
+    view = undone.views[ONE]
+    view.rulings.retrials[5] = Retrial(3, 5, 0)
+    for me in (ONE, TWO, THREE):
+        execute_without_the_first(undone, me, 201)
+    await until(lambda: view.agreement.confirmed == 3)
+    assert not view.may_answer(2)
+
+
 async def test_copies_that_all_differ_after_a_command_was_undone_refuse_writes(undone: Three) -> None:
     for me in (ONE, TWO, THREE):
         execute_without_the_first(undone, me, 200 + me)

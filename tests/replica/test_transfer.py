@@ -14,6 +14,7 @@ from tests.replica.parts import batch_of, command, until
 from tests.storage.made import CLUSTER, facts, made
 
 from outlive import limits
+from outlive.replica.notes import SetAside, note_command
 from outlive.replica.transfer import beats_replay
 from outlive.replica.transfer_messages import (
     CODEC,
@@ -108,6 +109,22 @@ async def test_a_copy_that_needs_a_snapshot_gets_it_and_goes_on_with_the_log(clu
     assert len(late.keeper.bodies()) < 20
     cluster.order(61, 65)
     await late.ready(65)
+
+
+async def test_a_copy_whose_log_starts_after_a_dropped_command_waits_for_a_later_snapshot(cluster: Cluster) -> None:
+    """No replay of its own can leave the command out. It would serve reads from a state that no other copy has."""
+    whole = cluster.start(2)
+    await cluster.trimmed(1)
+    short = cluster.up[1]
+    await whole.ready(60)
+    whole.majority.rulings.on_snapshots_invalid = whole.store.drop
+    cluster.log.append(batch_of(note_command(SetAside(7, has_retrial=True), b"n" * 16, 0, 0)))
+    cluster.order(62, 62)
+    await until(lambda: whole.keeper.kept == [*bodies(1, 6), *bodies(8, 60), b"62"])
+    await until(lambda: short.recovery.state == "down" and not short.store.held)
+    cluster.order(63, 80)
+    await short.ready(80)
+    assert short.keeper.kept == [*bodies(1, 6), *bodies(8, 60), *bodies(62, 80)]
 
 
 @pytest.mark.parametrize("restarted", [False, True])

@@ -87,7 +87,8 @@ def test_one_that_ends_the_service_after_its_answer_is_left_to_the_operator(serv
         ordering = [pool.submit(order, shop, mail) for mail in late]
         (letter,) = eventually(lambda: letters(shop), 120, "it is named")
         assert (letter["index"], letter["request"], letter["cause"]) == (guilty, "POST /orders", "ends later")
-        assert deadletter(shop, "drop", str(guilty)).returncode == 0
+        assert "undoes it at all copies" in deadletter(shop, "drop", str(guilty)).stderr
+        assert deadletter(shop, "drop", "--force", str(guilty)).returncode == 0
     for one in ordering:
         one.result()
     shop.settled()

@@ -9,7 +9,8 @@
 What a drop does depends on the letter:
 
     the letter                  the note    done when                   refused if
-    undecided, or ends later    SetAside    it is a dead letter         it was answered meanwhile
+    undecided                   SetAside    it is a dead letter         it was answered meanwhile
+    ends later                  SetAside    the same                    not forced: it undoes what was answered
     set aside                   Resume      this copy has forgotten it
     one copy `alone` failed     Resume      the same                    writes are refused because of it by now
     the copies differ           Resume      the log ends the halt       most copies lack a write, unless forced
@@ -231,6 +232,8 @@ class DeadLetters:
         index = kept.index
         if index != self._awaits_operator:
             return await self._forget(kept, force=force)
+        if self._rulings.fatal is not None and not force:
+            return _WOULD_UNDO
         if not await self._order(SetAside(index, has_retrial=True), lambda: index == self._awaits_operator):
             return _UNKNOWN
         return _json({"index": index, "done": "set aside"}) if self._rulings.of(index) else _ANSWERED
@@ -303,6 +306,13 @@ _WOULD_LOSE = problem(
     "would_lose",
     "Most copies have failed at an acknowledged write when they executed it again",
     "mend that first, or the write is lost; then drop it with --force (?force=true)",
+)
+_WOULD_UNDO = problem(
+    409,
+    "would_lose",
+    "The request was answered, and a drop undoes it at all copies",
+    "mend the service and run it with --keep-log, or replace this replica if the service ends only here; to undo the"
+    " request, drop it with --force (?force=true)",
 )
 _CHANGED = problem(
     409,

@@ -24,9 +24,7 @@ Index = Annotated[int, typer.Argument(min=1, help="Its number, as `outlive deadl
 Indices = Annotated[list[int], typer.Argument(min=1, help="Their numbers, as `outlive deadletter list` shows them.")]
 Force = Annotated[
     bool,
-    typer.Option(
-        "--force", help="Also if most copies have failed at an acknowledged write. Unless that is mended, it is lost."
-    ),
+    typer.Option("--force", help="Also if that undoes an acknowledged write, or loses one at which most copies fail."),
 ]
 
 
@@ -99,7 +97,7 @@ def drop(
     One that is undecided is set aside by this, at every copy, and can then be retried. Nobody knows whether it was
     answered before the sidecars started anew: if it was, its effect is lost, and with it what its client was told.
 
-    One that "ends later" was answered. To drop it takes that write back, and later ones may then do something else.
+    One that "ends later" was answered. A drop needs --force: it undoes that write, and may change what later ones do.
     Either kind stays listed until it is retried, or dropped once more.
     """
     for index in dict.fromkeys(indices):  # a second drop would forget a request that the first has set aside

@@ -137,7 +137,7 @@ def _obstacle(row: Row, rows: Sequence[Row]) -> str:
     if not row.get("ends_later"):
         return f"command {index} is undecided"
     if row.get("had_failed"):
-        way_out = f"mend it, and add --keep-log, or `outlive deadletter drop {index}`"
+        way_out = f"mend it, and add --keep-log, or `outlive deadletter drop --force {index}`"
         return f"command {index} ends the service now, and had failed with a 5xx when it was first executed; {way_out}"
     past = [other["name"] for other in rows if other.get("state") == "ready" and other["applied"] >= index]
     others = f", and is in the state of {', '.join(past)}" if past else ""

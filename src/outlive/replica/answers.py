@@ -9,7 +9,16 @@ that two digests tell which part differs.
     body      8 bytes of BLAKE2b
 
 A *failure* is a refusal (4xx) or a server error (5xx). Of a refusal, fields and body are left out, and of a server
-error all but the status. A digest that has nothing but a status agrees with all that have the same.
+error all but the status. A digest may tell less than that. Then it agrees with all that are the same in what it tells:
+
+    it has               made by            for
+    no request           `AnswerDigest`     a note; for a request, `to_request` adds it
+    no fields            `without_fields`   copies that ignore different fields
+    only a status        `excused`          an answer that nobody can give again
+    nothing: UNKNOWN     `excused`, a crash
+
+So `matching_count` compares digests, and `==` is only a shortcut. Whoever hashes them needs one form at all copies: the
+applier gives histories and retrials the digest of its own answer, never the ledger's.
 """
 
 from __future__ import annotations

@@ -330,7 +330,10 @@ class Applier:
         ruling = self.majority.rulings.of(index)
         if ruling is None:
             failure = self.majority.agreement.left_out(index)
-            return Verdict(FAILED_BEFORE, final=True, digest=failure) if failure else EXECUTE
+            if not failure:
+                return EXECUTE
+            # The same bytes as if it was executed, for a retrial hashes them.
+            return Verdict(FAILED_BEFORE, final=True, digest=to_request(command.request_id, failure))
         return self._refuse(index, command, ruling)
 
     def _refuse(self, index: Index, command: Command, ruling: Ruling) -> Verdict:

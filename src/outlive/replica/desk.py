@@ -301,8 +301,10 @@ class AnswerDesk:
         A copy that is not ready refuses to say that it does not know: it may not have come that far in its replay.
         """
         session = self._applier.sessions.find(request_id)
-        if session is None or session.index > self._majority.may_answer:
+        if session is None or session.index > self._agreement.may_leave:
             return None if self._readiness.ready else Reply(NOT_READY, 0)
+        if not self._majority.may_answer(session.index):
+            return Reply(NOT_READY, 0)
         return Reply(session.outcome, session.index, request_id, replayed=True)
 
     def in_flight(self) -> int:
@@ -371,7 +373,7 @@ class AnswerDesk:
         session = self._applier.sessions.find(request_id)
         if session is None:
             return None
-        if session.index > self._majority.may_answer:
+        if not self._majority.may_answer(session.index):
             return Reply(KEY_IN_FLIGHT, 0, request_id)
         if session.fingerprint != fingerprint:
             return Reply(KEY_REUSED, session.index, request_id)
@@ -458,8 +460,7 @@ class AnswerDesk:
     def _release(self) -> None:
         """Answer those whose command, and all before it, a majority answered as this copy did."""
         self._take_back()
-        may_answer = self._majority.may_answer
-        while self._unagreed and self._unagreed[0].applied_at <= may_answer:
+        while self._unagreed and self._majority.may_answer(self._unagreed[0].applied_at):
             waiter = self._unagreed.popleft()
             reply = waiter.reply
             if reply is not None and self._waits(waiter):

@@ -33,8 +33,8 @@ log = structlog.get_logger(room="replica")
 
 GUILTY_HINT = (
     "mend the service and run it with --keep-log; or replace this replica, if the service ends only here; or have"
-    " `outlive deadletter drop %d` undo the request at all copies, though its client may have been told that it"
-    " was done"
+    " `outlive deadletter drop --force %d` undo the request at all copies, though its client may have been told that"
+    " it was done"
 )
 INNOCENT_HINT = (
     "its last lines may say why; if it ends after so many requests (gunicorn --max-requests), leave that out and run it"

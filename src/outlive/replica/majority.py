@@ -244,14 +244,19 @@ class Majority:
         if not self.agreement.secure():
             self.wrong.set(index)
 
-    @property
-    def may_answer(self) -> Index:
-        """The last command whose answer a client may get. Answers in a retrial are compared only at its end."""
-        last = self.agreement.may_leave
-        for retrial in self.rulings.retrials.values():
-            if retrial.first <= last < retrial.at:
-                last = retrial.first - 1
-        return last
+    def may_answer(self, index: Index) -> bool:
+        """Say whether a client may get this copy's answer to a command.
+
+        An answer in a retrial is compared only as a part of the note at its end, which may lie in the next retrial. If
+        copies differ there, the note is set aside, and writes are refused: no majority stands behind those answers.
+        """
+        compared_at, rulings = index, self.rulings
+        for retrial in rulings.retrials.values():
+            if retrial.first <= compared_at < retrial.at:
+                compared_at = retrial.at
+        # The refusal of what is set aside is the same at all copies.
+        has_failed = compared_at > index and rulings.halting and rulings.of(compared_at) and not rulings.of(index)
+        return compared_at <= self.agreement.may_leave and not has_failed
 
     @property
     def may_be_lost(self) -> str:

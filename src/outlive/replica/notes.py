@@ -166,6 +166,11 @@ class LogAhead:
                 self._loop.call_soon(self.look)
 
     @property
+    def point(self) -> Slot:
+        """The slot that was read last, or is being read."""
+        return self._read
+
+    @property
     def trimmed(self) -> Index:
         """Commands up to here are gone from the log."""
         return self._ordering.base.index

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 from collections.abc import Callable
 from typing import Literal
 
@@ -98,6 +99,7 @@ class Recovery:
         self._rebuilds = Rebuilds(self._majority)
         if restorer is not None:
             self._rebuilds.go_back = restorer.go_back
+            self._majority.rulings.on_undone_before_log = functools.partial(self._need_snapshot_after, restorer)
         self._inquest = Inquest(applier, pool)
         applier.on_call_failed = self._failed.put_nowait
         self._majority.on_rebuild = self._on_difference
@@ -140,6 +142,11 @@ class Recovery:
         """Start over if this copy is only coming back, with a snapshot from `first` to `last`: it is no good."""
         if first <= self.starter.began_with <= last and self._state != "ready":
             self.starter.overtaken.set()
+
+    def _need_snapshot_after(self, restorer: Restorer, at: Index) -> None:
+        """Start over from a peer's snapshot that was taken after the note at `at`, which is just being read."""
+        restorer.refuse_before(at, self._majority.ahead.point)
+        self.starter.overtaken.set()
 
     async def run(self) -> None:
         """Recover for ever; ends by being cancelled."""

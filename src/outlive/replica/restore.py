@@ -95,6 +95,8 @@ class Restorer:
         self._ordering = ordering
         self._obtain = obtain
         self._read_back = read_back
+        self._earliest: Slot = 0
+        """No snapshot before this slot will do, even if the log leads on from it."""
         self._failure = ""
         self._failed_at: Slot = 0
         self._failed_versions: set[str] = set()
@@ -119,7 +121,7 @@ class Restorer:
             while self.log_is_coming():
                 await asyncio.sleep(limits.SWEEP_SECONDS)
             snapshot = await asyncio.to_thread(self._store.newest_sound)
-            begin = self._ordering.base.slot
+            begin = max(self._ordering.base.slot, self._earliest)
             if (0 if snapshot is None else snapshot.slot) >= begin:
                 break
             if self.reconsider():
@@ -130,6 +132,11 @@ class Restorer:
             facts = snapshot.manifest.facts
             self._ordering.install(facts.base, facts.membership)
         return snapshot
+
+    def refuse_before(self, index: Index, slot: Slot) -> None:
+        """Drop all snapshots before the command at `index`, in `slot`, and take none of that age from a peer."""
+        self._earliest = slot
+        self._store.drop(0, index - 1)
 
     def reconsider(self) -> bool:
         """Try the snapshots again that were given up, for they are all there is. False if none was."""

@@ -7,8 +7,15 @@ of all that it answered since, and a majority has to give the same one, as to an
 
 So it is when an operator sets a command aside: what came after it may be answered otherwise from then on.
 
-Until the note is compared, no answer of a retrial leaves (`Majority.may_answer`) and no snapshot is taken
-(`checkpoints`).
+Say that 8 and 9 wait behind an undecided 7, which an operator drops by a note at 10:
+
+    `rulings`       sets 7 aside, and excuses 7 to 9: one by one, those answers are not compared (`excuses`)
+    `majority`      has a copy rebuilt if it has executed 7, and gives each answer to the `Retrial`
+    the note at 10  is answered with a digest of 7 to 9 (`Majority.heed`), and compared like any command
+    `desk`          holds the answers to 8 and 9 until then (`Majority.may_answer`); `checkpoints` takes no snapshot
+
+If no majority gives one answer at 10, that note is set aside, and writes are refused. The answers to 8 and 9 stay held.
+The next drop, at 11, begins a retrial of 7 to 10.
 """
 
 from __future__ import annotations

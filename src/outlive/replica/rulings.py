@@ -111,6 +111,8 @@ class Rulings:
         self.on_news: Callable[[], None] = lambda: None
         self.on_snapshots_invalid: Callable[[Index, Index], None] = lambda first, last: None
         self.on_retrial: Callable[[Index, Index], None] = lambda first, last: None
+        self.on_undone_before_log: Callable[[Index], None] = lambda at: None
+        """Told that the note at `at` has undone a command from before this replica's log: no replay leaves that out."""
         self.is_reading: Callable[[], bool] = lambda: False
         """Whether reads are at the service. A command would wait behind a slow one, and be blamed for it."""
         self.undecided: Index = 0
@@ -363,16 +365,23 @@ class Rulings:
             if waits and not note.answer and self._needs_no_trial(note.index):
                 self.report(note.index, note.cause)
         elif isinstance(note, SetAside):
-            if note.has_retrial:  # also if it is repeated: a copy that starts from a snapshot can't tell the first
-                self.retrials[at] = Retrial(note.index, at, self._agreement.executed)
-                self._set_aside_notes.add(at)
-            self._set_aside_by_operator(at, note.index)
+            if not self._is_set_aside_already(note.index):
+                self._set_aside_by_operator(at, note)
         elif isinstance(note, Unrepeatable):
             self._on_unrepeatable(at, note)
         elif not self.ignores(note):
             self._resume(at, note.index, for_good=note.for_good)
 
-    def _set_aside_by_operator(self, at: Index, index: Index) -> None:
+    def _is_set_aside_already(self, index: Index) -> bool:
+        """Say whether an operator's note comes too late, or for the second time. Then it changes nothing.
+
+        A snapshot with a letter of cause "alone", or whose letter was dropped, does not tell. It is given up then, and
+        the copy starts from an earlier one, after which it reads all notes about the command.
+        """
+        earlier = self._before.letters.get(index)
+        return self.of(index) is not None or (earlier is not None and earlier.cause != "alone")
+
+    def _set_aside_by_operator(self, at: Index, note: SetAside) -> None:
         """Set a command aside by an operator's word. What followed may rest on it, so that is answered anew.
 
         Say that 7 is dropped by a note at 20. All of 7 to 19 are excused as lost, which erases successes from the
@@ -382,14 +391,16 @@ class Rulings:
             201         UNKNOWN          that matches, and `agreed` stays; the note's retrial compares the copies
             500         500              that can't match, so `Agreement.record` cuts the ledger, and `agreed` is 6
         """
-        # A note may be repeated. A letter of cause "alone", or one that was dropped, does not show that it is.
-        earlier = self._before.letters.get(index)
-        if self.of(index) is None and (earlier is None or earlier.cause == "alone"):
-            self.on_snapshots_invalid(index, at - 1)  # if it was answered, snapshots since then hold it
-            if index <= self._ahead.trimmed:
-                log.error("a command can't be undone here: the log begins after it", index=index, hint=REPLACE)
-            self._set_aside(Ruling(index, "operator"))
-            self.on_excused(index, at - 1, True)  # last, for this erases its own answer
+        index = note.index
+        if note.has_retrial:
+            self.retrials[at] = Retrial(index, at, self._agreement.executed)
+            self._set_aside_notes.add(at)
+        self.on_snapshots_invalid(index, at - 1)  # if it was answered, snapshots since then hold it
+        if index <= self._ahead.trimmed:
+            log.error("a command can't be undone here: the log starts after it", index=index, hint=STAYS_AWAY)
+            self.on_undone_before_log(at)
+        self._set_aside(Ruling(index, "operator"))
+        self.on_excused(index, at - 1, True)  # last, for this erases its own answer
 
     def _on_unrepeatable(self, at: Index, note: Unrepeatable) -> None:
         """Decide what follows when a copy can't give an agreed answer again.
@@ -504,7 +515,7 @@ class Rulings:
             log.error("only an operator can decide about a command", index=index, hint=OPERATOR_HINT)
 
 
-REPLACE = "replace this replica by a new member: it alone holds the command"
+STAYS_AWAY = "this copy stays away until a peer has taken its next snapshot"
 OPERATOR_HINT = "too few replicas know whether it was answered; see `outlive deadletter list`"
 
 
