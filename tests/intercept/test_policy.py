@@ -97,6 +97,14 @@ def test_only_stars_are_special_in_a_glob() -> None:
     assert policy.match(b"GET", b"/aXbc").mode is Mode.READ
 
 
+@pytest.mark.parametrize("path", ["/go/{id}", "/go/:id", "/go/<int:id>/x", "/go?id=*", "/a%20b"])
+def test_a_path_in_the_notation_of_a_framework_is_refused(path: str) -> None:
+    """It would match no request, and a GET that writes would reach one copy alone."""
+    with pytest.raises(Misuse, match="taken literally"):
+        RoutePolicy([Route(path, Mode.ORDERED)])
+    assert RoutePolicy([Route("/v1/*:undelete", Mode.ORDERED)]).match(b"GET", b"/v1/a:undelete").mode is Mode.ORDERED
+
+
 def test_a_glob_that_can_match_nothing_is_refused() -> None:
     with pytest.raises(Misuse, match="matches nothing"):
         RoutePolicy([Route("health", Mode.PASS)])

@@ -121,11 +121,11 @@ def test_checkpoints_that_fail_are_named() -> None:
 
 def test_what_a_restored_service_may_lack_is_said_once() -> None:
     (line,) = view.doubts([READY, READY | {"may_lack": "/orders"}, READY | {"may_lack": "/orders"}])
-    assert line.endswith("has migrated it: /orders")
+    assert line.endswith(f"has migrated it: /orders - {view.DEPLOY_HINT}")
     (line,) = view.doubts([READY, READY, READY | {"name": "r3", "may_lack": "/orders"}])
     assert line.endswith("`outlive members replace r3`")
     (line,) = view.doubts([READY | {"may_lack": "/orders"}, *[READY | {"state": "starting"}] * 2])
-    assert line.endswith("has migrated it: /orders"), "it is only the first to be restored"
+    assert line.endswith(f"has migrated it: /orders - {view.DEPLOY_HINT}"), "it is only the first to be restored"
 
 
 def test_why_a_copy_is_rebuilt_is_said() -> None:

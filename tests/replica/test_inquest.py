@@ -80,6 +80,25 @@ async def test_a_command_that_ends_the_service_later_is_named_and_can_be_undone(
     assert copy.majority.rulings.fatal is None
 
 
+async def test_a_service_that_got_the_request_for_nothing_never_serves(copy: Copy) -> None:
+    """A handler may take it for a write, which no other copy has."""
+    probed: list[int] = []
+    ends = ends_later(copy, b"1", 0.03)
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("OPTIONS"):
+            probed.append(len(copy.process.lives))
+            copy.majority.rulings.tell(SetAside(1, has_retrial=True))
+        await ends(request, writer)
+
+    copy.tiny.answer = answer
+    copy.deliver(1)
+    copy.run()
+    await until(lambda: probed, 60)
+    await copy.ready(2)
+    assert len(copy.process.lives) > probed[-1]
+
+
 async def test_a_command_is_named_after_which_the_service_ends_in_good_order(copy: Copy) -> None:
     """It stops listening first, so the next command is refused before the end shows."""
 

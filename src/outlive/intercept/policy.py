@@ -26,6 +26,8 @@ from outlive.protocols.fields import SAFE_METHODS
 
 _TWOFOLD = re.compile(rb"//|/\.\.?(?:/|\Z)|[\\;\x00-\x1f\x7f]|%(?:2[Ff]|5[Cc])|%(?![0-9A-Fa-f]{2})")
 _NEEDED_ESCAPE = re.compile(rb"%(?:20|[89A-Fa-f][0-9A-Fa-f])")
+_FOREIGN = re.compile(r"\{.*?\}|<.*?>|(?<=/):\w+|\?|%[0-9A-Fa-f]{2}")
+"""As frameworks and URLs write paths. Such a route would match no request, and nobody would notice."""
 _WILDCARDS = {"**": ".*", "*": "[^/]*"}
 
 
@@ -95,6 +97,9 @@ def _compile(route: Route) -> re.Pattern[bytes]:
     glob, lenient = route.path, route.mode is Mode.ORDERED
     if not glob.startswith(("/", "*")):
         raise Misuse(f"route path {glob!r} matches nothing", "begin it with / or with **")
+    if found := _FOREIGN.search(glob):
+        hint = "write * for a parameter, leave the query out, and write characters without escapes"
+        raise Misuse(f"route path {glob!r} has {found[0]!r}, which would be taken literally", hint)
     parts = re.split(r"(\*\*|\*)", glob.removesuffix("/") if lenient else glob)
     pattern = "".join([_WILDCARDS.get(part, re.escape(part)) for part in parts])
     return re.compile((f"(?i:{pattern})/?" if lenient else pattern).encode(), re.DOTALL)

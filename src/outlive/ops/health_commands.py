@@ -56,7 +56,8 @@ def wait(
         if time.monotonic() > deadline:
             raise NetworkRefused(f"not {condition} after {timeout:g} s: {missing}", "see `outlive doctor`")
         if missing != said:
-            print(said := missing, file=sys.stderr)
+            print(f"waiting: {missing}", file=sys.stderr)
+            said = missing
         time.sleep(PAUSE_SECONDS)
 
 

@@ -69,6 +69,7 @@ _LETTER_COLUMNS = {"index": "index", "request": "request", "cause": "cause", "ti
 _RIGHT = frozenset({"applied", "confirmed", "lag", "starts", "reached slot", "index", "bytes"})
 _LONG = frozenset({"request", "cause", "host"})
 """Columns that are wrapped where there is no room for all, so that the others stay whole."""
+DEPLOY_HINT = "if a deploy has lost it, stop before anybody writes, and run the old version (docs/operations.md)"
 PARTED_HINT = (
     "look for a read that changes something, a clock or chance, and mend it by a deploy, which gives all copies one"
     " state; if the place means nothing, name it with --snapshot-ignore"
@@ -199,7 +200,7 @@ def _may_lack(why: str, rows: Sequence[Row]) -> str:
     line = f"the state may differ from its snapshot, which is a loss unless a new version has migrated it: {why}"
     way_out = f"only at {', '.join(names)}: if the others hold more, `outlive members replace {names[0]}`"
     others = sum(row["state"] == "ready" and row.get("may_lack") != why for row in rows)  # the rest may yet say so too
-    return f"{line} - {way_out}" if 2 * others > len(rows) else line
+    return f"{line} - {way_out if 2 * others > len(rows) else DEPLOY_HINT}"
 
 
 def message(line: str, head: str, body: bytes) -> str:

@@ -32,6 +32,8 @@ ASK_SECONDS = 0.2
 """Pause between questions whether it is ready, each of which may stand in its log."""
 EARLY_TRIES = 3
 """So often a new service is asked for its first sign though none is due. Else a busy one would never be missed."""
+_NOBODYS_PATH = "/.well-known/outlive/alive"
+_BAD_LENGTH = "Content-Length: none\r\n"
 
 
 async def listens(host: str, port: int) -> bool | None:
@@ -91,12 +93,14 @@ async def _hangs_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) 
     return True
 
 
-async def _status(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, address: str, request: str) -> str:
+async def _status(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, address: str, request: str, fields: str = ""
+) -> str:
     """Return the status of the answer to a request, as in "GET /"; empty if none comes in time."""
     line = b""
     with contextlib.suppress(TimeoutError, ConnectionError, ValueError):  # the last for a line without an end
         async with asyncio.timeout(limits.SERVICE_SIGN_SECONDS_MAX):
-            writer.write(f"{request} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n".encode())
+            writer.write(f"{request} HTTP/1.1\r\nHost: {address}\r\n{fields}Connection: close\r\n\r\n".encode())
             line = await reader.readline()
             while await reader.read(PIECE_BYTES):
                 continue  # a service that can't send all of its answer might complain in its log
@@ -107,7 +111,7 @@ async def lack(host: str, port: int, ready: str, *, must_react: bool = False) ->
     """Say what keeps a starting service from being up, empty if nothing does. Pauses before it says so.
 
     A master may listen long before it forks the workers, whose deaths would go unnoticed. So a service that holds state
-    in memory `must_react`: to a hang-up, or if it is silent by nature, to a request that means nothing.
+    in memory `must_react`: to a hang-up, or if it is silent by nature, to a malformed request.
     """
     if not await listens(host, port):
         await asyncio.sleep(LOOK_SECONDS)
@@ -125,9 +129,14 @@ async def lack(host: str, port: int, ready: str, *, must_react: bool = False) ->
 
 
 async def _answers_at_all(host: str, port: int) -> bool:
+    """Send what a server has to refuse before any handler sees it (RFC 9112 §6.3). To a lenient one it is a GET.
+
+    A handler may take any well-formed request for a write, which only this copy would hold.
+    """
     reader, writer = await asyncio.open_connection(host, port)
     try:
-        return bool(await _status(reader, writer, join_address(host, port), "OPTIONS *")) or reader.at_eof()
+        status = await _status(reader, writer, join_address(host, port), f"GET {_NOBODYS_PATH}", _BAD_LENGTH)
+        return bool(status) or reader.at_eof()
     finally:
         await cut(writer)
 

@@ -41,13 +41,15 @@ INNOCENT_HINT = (
     " with --keep-log"
 )
 NO_OP = b"OPTIONS * HTTP/1.1\r\nHost: service\r\n\r\n"
-"""By RFC 9110 §9.3.7 it does nothing."""
+"""By RFC 9110 §9.3.7 it does nothing. It has to be well-formed, or a server that counts its requests would not."""
 
 
 class Inquest:
     """Looks into the ends of one copy's service, over all its lives. `pool` leads there, too."""
 
     def __init__(self, applier: Applier, pool: Upstream) -> None:
+        self.has_sent_no_op = False
+        """To the present service. A handler may have taken that for a write, so this service must not serve."""
         self._applier = applier
         self._rulings = applier.majority.rulings
         self._pool = pool
@@ -75,6 +77,7 @@ class Inquest:
 
     def begin(self) -> None:
         """Another service is there, and the applier about to start."""
+        self.has_sent_no_op = False
         self._applier.until = self._good if self.open else FOR_EVER
 
     async def watch(self) -> None:
@@ -107,7 +110,6 @@ class Inquest:
         self._good = max(self._good, self._applier.applied)  # a snapshot may lead further
         if self._good >= self._bad or self._is_dropped():
             self._close()
-            self._applier.advance()
             return
         index = self._bad
         if self._is_narrowing and self._bad - self._good > 1:
@@ -120,6 +122,7 @@ class Inquest:
     async def _try_without(self) -> None:
         """See that the service lives while it is not sent the command: each time longer, for it may end by time."""
         await self._rest(self._good, limits.REST_SECONDS * 2**self._tried)
+        self.has_sent_no_op = True
         self._pool.call(NO_OP, b"OPTIONS", lambda answer: None)
         await self._rest(self._good, limits.REST_SECONDS)
         self._command = self._applier.waiting(self._bad)

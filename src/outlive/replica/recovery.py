@@ -229,6 +229,8 @@ class Recovery:
             elif hanging.done():
                 why = "it gives no sign of life"
                 self.on_service_failed()
+            elif catching_up.done():
+                why = "it was sent a request that no other copy got"
             else:
                 why = "the service has ended"
                 self._note_end()
@@ -250,10 +252,18 @@ class Recovery:
         return self._rebuilds.judge(trouble, self._loop.time())
 
     async def _catch_up(self) -> None:
-        """Become ready once this copy is level with the others, and again each time that it fell behind."""
+        """Become ready once this copy is level with the others, and again each time that it fell behind.
+
+        Returns only if an inquest has left the service unfit. A `contract` one would keep its state anyway.
+        """
         while self._inquest.open:
             await self._inquest.go_on()
             self._reset_restore_counts()
+        if self._inquest.has_sent_no_op and self._mode != "contract":
+            self._applier.stop()
+            self._blame_request()
+            return
+        self._applier.advance()
         while True:
             while not await self._is_level():
                 pass
