@@ -289,7 +289,7 @@ async def test_a_rebuild_meanwhile_is_no_failure_of_the_checkpoint(gated: Copy, 
     gated.run()
     gated.deliver(*range(1, 11))
     await until(gate.entered.is_set)
-    gated.applier.majority.agreement.disregard(10)
+    gated.applier.majority.agreement.withhold(10)
     gate.open.set()
     await until(lambda: not gated.checkpoints.under_way)
     assert not gated.checkpoints.statistics().failed

@@ -401,6 +401,24 @@ async def test_a_report_is_stood_by_after_a_restart(three: Three) -> None:
     await until(lambda: causes(three) == ["silent"] * 3)
 
 
+async def test_a_report_is_let_go_only_once_the_disk_knows_what_came_of_it(
+    three: Three, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a power cut the log may lack the ruling. With neither, the copy would answer what is set aside."""
+    monkeypatch.setattr(limits, "ANSWERS_SYNC_SECONDS", 3600)
+    ledger, reports = tmp_path / "r1" / "ledger", tmp_path / "r1" / "reports"
+    await until(ledger.exists)
+    durable = [ledger.read_bytes()]
+    monkeypatch.setattr("outlive.replica.kept_ledger.fsync_path", lambda path: durable.append(ledger.read_bytes()))
+    for me in (ONE, TWO):
+        three.views[me].rulings.failed(1, "silent")
+    await until(lambda: causes(three) == ["silent"] * 3 and len(reports.read_bytes()) == 1)
+    three.views.pop(ONE).close()
+    ledger.write_bytes(durable[-1])
+    del three.log[3:]
+    assert three.start(ONE, first_life=False).agreement.was_set_aside(1)
+
+
 async def test_who_may_have_answered_in_an_earlier_life_reports_nothing_and_an_operator_decides(
     three: Three, tmp_path: Path
 ) -> None:

@@ -22,7 +22,8 @@ These indices say how far things are. Always confirmed <= agreed <= ledger.last.
 `executed` is behind `agreed` in a replay, and ahead of it while the peers' answers are on their way.
 
     ledger.last   the last answer known here, this copy's own or an agreed one
-    agreed        a majority gave the answers up to here; it goes back only if an operator drops a failed command
+    agreed        up to here each command has a majority's answer, or is set aside; it goes back only if an operator
+                  drops a failed command
     executed      the last command that this copy has answered since its service was started
     confirmed     this copy gave the agreed answers up to here: the earlier of the two, less if it differs
     may_leave     the same; where answers leave at once, `executed`, less if it differs. Reads go by this;
@@ -202,7 +203,7 @@ class Agreement:
         this copy      the ledger has                      what is done
         differs        anything                            nothing is told
         executed it    anything, but it is set aside       the copy is wrong
-        passed it by   an answer                           the ledger is cut there: an operator dropped a failure
+        passed it by   an answer                           the ledger is cut there: it was set aside since
         anything       nothing, or has forgotten it        the answer is kept and told
         anything       an answer                           the copy is wrong, unless the two match
         """
@@ -243,9 +244,14 @@ class Agreement:
         self._retried.add(index)
         return True
 
-    def disregard(self, index: Index) -> None:
-        """Have this copy count as differing from `index` on, which is `executed` or the next: it is to be rebuilt."""
-        self.executed, self._differs_at = index, self._differs_at or index
+    def withhold(self, index: Index) -> None:
+        """Take the next answer in place of `record`, and tell nobody. This copy counts as differing from there on."""
+        self.executed = index
+        self.stop_counting()
+
+    def stop_counting(self) -> None:
+        """Have this copy count as differing from `executed` on: it is to be rebuilt."""
+        self._differs_at = self._differs_at or self.executed
 
     def may_have_forgotten(self, index: Index) -> bool:
         """Say whether an earlier life of this copy may have answered a command, without anybody knowing what."""

@@ -127,7 +127,9 @@ class Applier:
         self.until: Index = FOR_EVER
         """No command after this one is taken: the service has to show that it outlives those before."""
         self.alone_until: Index = 0
-        """Up to here, the service gets one command at a time and nothing else: a replay was cut short there."""
+        """Up to here, the service gets one command at a time and nothing else: a replay was cut short there.
+
+        It is never lowered, since every later replay may meet the same command."""
         self.stretch = 0
         """Grows with each stop and each new beginning: what was read off the service before may be another's now."""
         self._origin = Facts(NO_BASE, founders, 0, ORIGIN, True, 0)

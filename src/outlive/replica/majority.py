@@ -222,7 +222,7 @@ class Majority:
             self.serves = answer not in (SAID_503, NOT_EXECUTED)
         in_doubt = surely_failed(answer) and self._may_have_succeeded(index, command)
         if outcome.status >= 500 and self._may_be_loading(index, answer, in_doubt=in_doubt):
-            self.agreement.disregard(index)
+            self.agreement.withhold(index)
             why = f"{outcome.status} soon after the start"
             self.on_rebuild(Trouble(index, why, transient=True, status=outcome.status))
             return
@@ -390,10 +390,9 @@ class Majority:
     def _begin_again(self, index: Index, why: str) -> None:
         """Have this copy rebuilt, if it may have executed the command at `index`."""
         if self.last_sent() >= index:
-            # No further answer of this copy may count, so it differs from `executed` on, where it stands now.
             # Its earlier answers are compared as usual: if it has answered `index`, `Agreement._adopt` marks that too.
             # If `executed` is 0 this marks nothing, and need not: `record` refuses an answer to what is set aside.
-            self.agreement.disregard(self.agreement.executed)
+            self.agreement.stop_counting()
             self.on_rebuild(Trouble(index, why))
 
 

@@ -230,7 +230,7 @@ class Recovery:
                 why = "it gives no sign of life"
                 self.on_service_failed()
             elif catching_up.done():
-                why = "it was sent a request that no other copy got"
+                why = catching_up.result()
             else:
                 why = "the service has ended"
                 self._note_end()
@@ -251,10 +251,10 @@ class Recovery:
             self._reset_restore_counts()
         return self._rebuilds.judge(trouble, self._loop.time())
 
-    async def _catch_up(self) -> None:
+    async def _catch_up(self) -> str:
         """Become ready once this copy is level with the others, and again each time that it fell behind.
 
-        Returns only if an inquest has left the service unfit. A `contract` one would keep its state anyway.
+        Returns why, if an inquest has left the service unfit. A `contract` one would keep its state anyway.
         """
         while self._inquest.open:
             await self._inquest.go_on()
@@ -262,7 +262,7 @@ class Recovery:
         if self._inquest.has_sent_no_op and self._mode != "contract":
             self._applier.stop()
             self._blame_request()
-            return
+            return "it was sent a request that no other copy got"
         self._applier.advance()
         while True:
             while not await self._is_level():
