@@ -15,13 +15,13 @@ def lines(*samples: Work | None) -> list[str]:
 
 def test_a_replay_tells_its_rate_and_the_time_left() -> None:
     samples = (work_of(None, applied, 9000 - applied) for applied in (0, 1000, 9000))
-    assert lines(*samples) == ["", "replays the log: 1,000.0 commands/s, 8,000 left, about 8 s", ""]
+    assert lines(*samples) == ["", "replays the log: 1,000.0 commands/s, 8,000 commands left, about 8 s", ""]
 
 
 def test_work_that_starts_over_or_stands_still_promises_no_time() -> None:
     samples = (work_of(None, applied, 5) for applied in (7, 0, 0))
-    assert lines(*samples) == ["", "", "replays the log: 0.0 commands/s, 5 left"]
+    assert lines(*samples) == ["", "", "replays the log: 0.0 commands/s, 5 commands left"]
 
 
 def test_what_is_left_is_never_called_nothing() -> None:
-    assert lines(*[Work("fetches a snapshot", "MiB", -0.3, 0.3)] * 2)[-1].endswith(", 1 left")
+    assert lines(*[Work("fetches a snapshot", "MiB", -0.3, 0.3)] * 2)[-1].endswith(", 1 MiB left")

@@ -128,6 +128,13 @@ def test_what_a_restored_service_may_lack_is_said_once() -> None:
     assert line.endswith(f"has migrated it: /orders - {view.DEPLOY_HINT}"), "it is only the first to be restored"
 
 
+def test_a_newcomer_that_migrates_an_old_snapshot_is_not_to_be_replaced() -> None:
+    """The next one would do the same."""
+    newcomer = READY | {"name": "r4", "may_lack": "adds /tags", "migrated": True}
+    assert view.doubts([READY, READY, newcomer])[0].endswith(f"{view.MIGRATED_HINT} - adds /tags")
+    assert view.doubts([*[READY | {"migrated": True}] * 2, newcomer])[0].endswith("`outlive members replace r4`")
+
+
 def test_why_a_copy_is_rebuilt_is_said() -> None:
     assert view.progress([READY, READY | {"why_rebuilt": "command 1"}]) == ["r1 is rebuilt: command 1"]
 

@@ -117,6 +117,7 @@ class ByRequests:
             "several_workers": several_workers and self._config.state != "directory",
             "why_not_up": copy.service.why_not_up if isinstance(copy.service, ChildService) else "",
             "may_lack": copy.unconfirmed,
+            "migrated": copy.has_migrated,
             "rolled_back": copy.rolled_back,
             "may_be_lost": copy.majority.may_be_lost,
             "why_rebuilt": copy.recovery.why_rebuilt,

@@ -129,12 +129,17 @@ def _state_of(row: view.Row) -> Finding:
     return finding(row["name"], row["state"], hint, ok=row["state"] == "ready", otherwise="failure")
 
 
+def _way_out(trouble: str) -> str:
+    is_halt = trouble.startswith("writes are refused")
+    return "mend the service, then drop the letter that `outlive deadletter list` has" if is_halt else "see the log"
+
+
 def _living(run: RunConfig, at: Listener) -> list[Finding]:
     rows = _cluster(at)["replicas"]
     found = [*map(_state_of, rows)]
     # A trouble that names a command has its own way out.
     found += [
-        Finding("cluster", "failure", one, "" if "`outlive " in one else "see the log") for one in view.troubles(rows)
+        Finding("cluster", "failure", one, "" if "`outlive " in one else _way_out(one)) for one in view.troubles(rows)
     ]
     found += [Finding("cluster", "warning", doubt, "look into it now") for doubt in view.doubts(rows)]
     if not any("seat" in row for row in rows):

@@ -74,6 +74,6 @@ class Progress:
 
 
 def _line(work: Work, rate: float) -> str:
-    left = f", {math.ceil(work.left):,} left" if work.left else ""
+    left = f", {math.ceil(work.left):,} {work.unit} left" if work.left else ""
     time = f", about {work.left / rate:,.0f} s" if work.left and rate else ""
     return f"{work.what}: {rate:,.1f} {work.unit}/s{left}{time}"

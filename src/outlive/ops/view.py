@@ -69,7 +69,8 @@ _LETTER_COLUMNS = {"index": "index", "request": "request", "cause": "cause", "ti
 _RIGHT = frozenset({"applied", "confirmed", "lag", "starts", "reached slot", "index", "bytes"})
 _LONG = frozenset({"request", "cause", "host"})
 """Columns that are wrapped where there is no room for all, so that the others stay whole."""
-DEPLOY_HINT = "if a deploy has lost it, stop before anybody writes, and run the old version (docs/operations.md)"
+DEPLOY_HINT = "if a deploy has lost it, go back before more is written: docs/operations.md, A deploy"
+MIGRATED_HINT = "nothing is to be done if this version migrates it as follows"
 PARTED_HINT = (
     "look for a read that changes something, a clock or chance, and mend it by a deploy, which gives all copies one"
     " state; if the place means nothing, name it with --snapshot-ignore"
@@ -196,11 +197,16 @@ def doubts(rows: Sequence[Row]) -> list[str]:
 
 
 def _may_lack(why: str, rows: Sequence[Row]) -> str:
-    names = [row["name"] for row in rows if row.get("may_lack") == why]
+    """A newcomer may start from the last version's snapshot, long after the others did. Its successor would, too."""
+    doubted = [row for row in rows if row.get("may_lack") == why]
+    names = [row["name"] for row in doubted]
     line = f"the state may differ from its snapshot, which is a loss unless a new version has migrated it: {why}"
-    way_out = f"only at {', '.join(names)}: if the others hold more, `outlive members replace {names[0]}`"
-    others = sum(row["state"] == "ready" and row.get("may_lack") != why for row in rows)  # the rest may yet say so too
-    return f"{line} - {way_out if 2 * others > len(rows) else DEPLOY_HINT}"
+    others = [row for row in rows if row["state"] == "ready" and row not in doubted]  # the rest may yet say so too
+    if 2 * len(others) <= len(rows):
+        return f"{line} - {DEPLOY_HINT}"
+    if all(row.get("migrated") for row in doubted) and not any(row.get("migrated") for row in others):
+        return f"{', '.join(names)} began with an earlier version's snapshot: {MIGRATED_HINT} - {why}"
+    return f"{line} - only at {', '.join(names)}: if the others hold more, `outlive members replace {names[0]}`"
 
 
 def message(line: str, head: str, body: bytes) -> str:

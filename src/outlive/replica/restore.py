@@ -114,6 +114,11 @@ class Restorer:
         """Why a restore failed; empty once a snapshot as new was restored, or a newer one has passed a drill."""
         return "" if self._failed_at < self._store.proven < ALL_TRUSTED else self._failure
 
+    @property
+    def has_migrated(self) -> bool:
+        """Whether the service was given a snapshot that another version took."""
+        return self._restored is not None and self._restored.manifest.version != self.version
+
     async def newest(self) -> Snapshot | None:
         """Return the snapshot to begin with, verified; None if the log tells everything from the beginning."""
         self._restored = None

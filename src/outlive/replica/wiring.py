@@ -190,6 +190,11 @@ class Copy:
         return self._restorer.unconfirmed if self._restorer else ""
 
     @property
+    def has_migrated(self) -> bool:
+        """Whether it has started from another version's snapshot."""
+        return self._restorer is not None and self._restorer.has_migrated
+
+    @property
     def rolled_back(self) -> bool:
         """Whether it has passed over a later version's snapshot."""
         return self._restorer is not None and self._restorer.rolled_back
