@@ -356,6 +356,20 @@ async def test_an_answer_that_is_only_assumed_lifts_no_doubt(tmp_path: Path, sta
     assert killed.wrong.at == 1
 
 
+async def test_a_wrong_answer_is_marked_though_the_copy_is_rebuilt_for_a_later_command(tmp_path: Path) -> None:
+    """Its service may not have stored the later one, and would be believed."""
+    three = Three(tmp_path, 2)
+    late = three.views[THREE]
+    late.agreement.in_contract_state, late.last_sent = True, lambda: 2
+    three.answer(THREE, 1, b"other")
+    late.rulings.tell(SetAside(2, has_retrial=True))
+    await until(lambda: three.troubles[THREE])
+    for me in (ONE, TWO):
+        three.answer(me, 1)
+    await until(lambda: late.agreement.agreed >= 1)
+    assert late.wrong.at == 1
+
+
 def lose_answer(three: Three, me: ReplicaId) -> Majority:
     """Have a service that keeps its own state tell index 1, of which its sidecar knows nothing."""
     view = three.views[me]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from outlive.errors import Misbehaviour
-from outlive.replica.answers import DIGEST_BYTES, SAID_503, UNKNOWN, Ledger
+from outlive.replica.answers import DIGEST_BYTES, NOT_EXECUTED, SAID_503, UNKNOWN, Ledger
 from outlive.replica.peers import CODEC, Answers, Peer, decoded
 
 KIND = b"k" * 16
@@ -38,3 +38,11 @@ def test_nor_is_who_will_try_a_failure_again_that_most_have_forgotten(retries: b
     peer = Peer(Answers(1, ONE + SAID_503 + THREE, 0, 1, 0, KIND), 0.0, same_kind=True)
     peer.hold_to(Ledger(1, ONE + UNKNOWN), 2, retries=retries)
     assert peer.digests(3, 3) == left
+
+
+@pytest.mark.parametrize(("agreed_there", "left"), [(0, b""), (1, TWO)])
+def test_nor_is_who_has_lost_its_answer_to_what_is_set_aside(agreed_there: int, left: bytes) -> None:
+    """It is rebuilt without that command. An agreed UNKNOWN is another matter: an operator has excused it."""
+    peer = Peer(Answers(1, UNKNOWN + TWO, agreed_there, 1, 0, KIND), 0.0, same_kind=True)
+    peer.hold_to(Ledger(1, NOT_EXECUTED), 1)
+    assert peer.digests(2, 2) == left

@@ -12,6 +12,7 @@ from outlive.replica.answers import (
     DIGEST_BYTES,
     UNKNOWN,
     Ledger,
+    count_until_set_aside,
     first_unheard_error,
     matching_count,
     of_other_requests,
@@ -92,9 +93,16 @@ class Peer:
         first = max(self.told.first, agreed.first)
         told, ours = self.told.run(first, last), agreed.run(first, last)
         in_doubt = retries and UNKNOWN in ours and first_unheard_error(ours, told) is not None
-        if in_doubt or matching_count(told, ours) < len(told) // DIGEST_BYTES:
+        is_wrong = matching_count(told, ours) < len(told) // DIGEST_BYTES
+        if in_doubt or is_wrong or self._has_executed_set_aside(agreed, max(first, self.agreed + 1), last):
             self.told = Ledger(last + 1)
         self.told.forget(last)
+
+    def _has_executed_set_aside(self, agreed: Ledger, first: Index, last: Index) -> bool:
+        """Say whether it has lost its own answer to a command that is set aside. UNKNOWN would match that."""
+        own = self.told.run(first, last)
+        count = len(own) // DIGEST_BYTES
+        return UNKNOWN in own and count_until_set_aside(own, agreed.run(first, last), count) < count
 
 
 def has_other_log(message: Answers, ours: Ledger, agreed: Index, known: Peer | None) -> bool:

@@ -286,7 +286,10 @@ class Rulings:
         return (hung or reported) and not self._agreement.answered_by_peer(index)
 
     def report(self, index: Index, cause: Cause, parts: dict[str, bytes] | None = None) -> None:
-        """Commit this replica about a command that is not agreed, if it knows how it answered that."""
+        """Commit this replica about a command that is not agreed, if it knows how it answered that.
+
+        One that this copy has answered before, and fails at now, gets no report: it stays a suspect until it is agreed.
+        """
         answer = self._agreement.given(index)
         if index <= self._agreement.agreed or index in self._mine:
             return
