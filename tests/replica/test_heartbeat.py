@@ -246,22 +246,35 @@ async def test_a_server_that_only_listens_is_not_up(tmp_path: Path) -> None:
         assert not await lack("127.0.0.1", port, "", must_react=True)
 
 
-EVERYTHING_WRITES = """
-require("http").createServer((q, r) => r.end(q.url == "/count" ? `${globalThis.n ?? 0}` : `${globalThis.n = 1}`))
-  .listen(process.argv[1], "127.0.0.1")
-"""
+COUNTING = {
+    "node": (
+        ("node", "-e"),
+        """let n = 0
+require("http").createServer((q, r) => r.end(`${n++}`)).listen(process.argv[1], "127.0.0.1")""",
+    ),
+    "wsgiref": (
+        (sys.executable, "-c"),
+        """import itertools, sys, wsgiref.simple_server
+n = itertools.count()
+def app(environment, start):
+    start("200 OK", [])
+    return [b"%d" % next(n)]
+wsgiref.simple_server.make_server("127.0.0.1", int(sys.argv[1]), app).serve_forever()""",
+    ),
+}
 
 
+@pytest.mark.parametrize("name", COUNTING)
 async def test_a_server_that_was_slow_to_hang_up_is_asked_without_its_handler(
-    monkeypatch: pytest.MonkeyPatch,
+    name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Many a handler takes whatever it does not know for a write. Only this copy would hold that."""
+    """A handler may take any request for a write. Only this copy would hold that."""
 
     async def too_late(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
         return False
 
-    port = split_address(free_address())[1]
-    node = await asyncio.create_subprocess_exec("node", "-e", EVERYTHING_WRITES, str(port))
+    port, (interpreter, program) = split_address(free_address())[1], COUNTING[name]
+    server = await asyncio.create_subprocess_exec(*interpreter, program, str(port))
     try:
         async with asyncio.timeout(30):
             while await lack("127.0.0.1", port, ""):
@@ -269,9 +282,9 @@ async def test_a_server_that_was_slow_to_hang_up_is_asked_without_its_handler(
         monkeypatch.setattr("outlive.replica.heartbeat._hangs_up", too_late)
         assert not await lack("127.0.0.1", port, "", must_react=True)
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        writer.write(b"GET /count HTTP/1.0\r\n\r\n")
+        writer.write(b"GET / HTTP/1.0\r\n\r\n")
         assert (await reader.read()).endswith(b"\r\n0")
         await cut(writer)
     finally:
-        node.kill()
-        await node.wait()
+        server.kill()
+        await server.wait()

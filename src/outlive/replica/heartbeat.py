@@ -32,7 +32,7 @@ ASK_SECONDS = 0.2
 """Pause between questions whether it is ready, each of which may stand in its log."""
 EARLY_TRIES = 3
 """So often a new service is asked for its first sign though none is due. Else a busy one would never be missed."""
-_NOBODYS_PATH = "/.well-known/outlive/alive"
+_BAD_REQUEST = "GET /.well-known/outlive/alive ?"
 _BAD_LENGTH = "Content-Length: none\r\n"
 
 
@@ -129,13 +129,14 @@ async def lack(host: str, port: int, ready: str, *, must_react: bool = False) ->
 
 
 async def _answers_at_all(host: str, port: int) -> bool:
-    """Send what a server has to refuse before any handler sees it (RFC 9112 §6.3). To a lenient one it is a GET.
+    """Send what a server refuses before any handler sees it: a word too many, and a length that is no number.
 
-    A handler may take any well-formed request for a write, which only this copy would hold.
+    A handler may take any request for a write, which only this copy would hold. Servers are lenient in different
+    places: Python's own takes any length.
     """
     reader, writer = await asyncio.open_connection(host, port)
     try:
-        status = await _status(reader, writer, join_address(host, port), f"GET {_NOBODYS_PATH}", _BAD_LENGTH)
+        status = await _status(reader, writer, join_address(host, port), _BAD_REQUEST, _BAD_LENGTH)
         return bool(status) or reader.at_eof()
     finally:
         await cut(writer)

@@ -84,7 +84,7 @@ def is_halt(outcome: Outcome) -> bool:
 def refusal_for(letter: Letter) -> Outcome:
     """Return what the sender of a command is told that was set aside because of `letter`; the same at every replica."""
     if not letter.halts:
-        hint = f"only an operator can have it executed, and may have done so: `outlive deadletter show {letter.index}`"
+        hint = f"it had no effect, unless an operator has retried it since: `outlive deadletter show {letter.index}`"
         return problem(502, "set_aside", letter.why, hint)
     likely = _LIKELY.get(letter.differing.split(",")[0].lower(), "clocks, random numbers or ids made by each copy")
     causes = f"the likely cause is {likely}; " if letter.head else ""  # why tells it
