@@ -170,6 +170,12 @@ class Copy:
         """Return who votes, as far as this copy knows the log."""
         return next(electorate for first, electorate in reversed(self.crowd.voters) if first <= self.known + 1)
 
+    def electorates_since(self, index: Index) -> list[Electorate]:
+        """Return who voted when a command was ordered, and since."""
+        known = [(first, electorate) for first, electorate in self.crowd.voters if first <= self.known + 1]
+        earlier = [electorate for first, electorate in known if first <= index]
+        return earlier[-1:] + [electorate for first, electorate in known if first > index]
+
     def _now_ms(self) -> int:
         return round(self.loop.time() * 1000)
 

@@ -93,7 +93,7 @@ async def test_those_decide_who_vote_now() -> None:
     ordering.heard = 4
     reader.ahead.look()
     assert (reader.ahead.known, reader.ahead.electorate) == (4, four)
-    assert [reader.ahead.electorates(index) for index in range(2, 6)] == [[], [three, four], [four], []]
+    assert [reader.ahead.electorates_since(index) for index in range(2, 6)] == [[], [three, four], [four], []]
 
 
 async def test_a_newcomer_learns_from_the_first_change_who_voted_before() -> None:
@@ -106,13 +106,13 @@ async def test_a_newcomer_learns_from_the_first_change_who_voted_before() -> Non
     ordering.deliver(batch_of(command(1)), batch_of(note), change.batch(), batch_of(command(3)))
     reader = Reader(ordering)
     judged_by = []
-    reader.ahead.on_note = lambda index, note: judged_by.append(reader.ahead.electorates(1))
+    reader.ahead.on_note = lambda index, note: judged_by.append(reader.ahead.electorates_since(1))
     reader.ahead.restart(0, 0, founding({}))
     assert (reader.ahead.known, judged_by) == (0, [])
     ordering.heard = 4
     reader.ahead.look()
     assert (reader.ahead.known, judged_by) == (3, [[Electorate(founders)]])
-    assert reader.ahead.electorates(1) == [Electorate(founders)] * 2
+    assert reader.ahead.electorates_since(1) == [Electorate(founders)] * 2
 
 
 def test_who_voted_at_first_is_for_the_log_to_tell_once_that_has_changed() -> None:

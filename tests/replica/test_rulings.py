@@ -392,6 +392,16 @@ async def test_when_two_differ_and_the_third_is_away_the_command_is_shown_to_the
     assert causes(three)[:2] == ["operator"] * 2
 
 
+async def test_a_command_is_undecided_though_the_service_that_tried_it_is_gone(three: Three) -> None:
+    one = three.views[ONE]
+    one.rulings.failed(1, "ended")
+    assert one.rulings.admit(1)
+    three.answer(ONE, 1)
+    one.rulings.report(1, "differs")
+    one.restart(0, 0, three.orderings[ONE].membership, SessionTable())
+    await until(lambda: one.rulings.undecided == 1)
+
+
 async def test_a_report_is_stood_by_after_a_restart(three: Three) -> None:
     three.views[TWO].rulings.failed(1, "silent")
     await until(lambda: len(three.log) == 4)

@@ -17,6 +17,7 @@ An agreed answer never changes, unless an operator has its command set aside. Fo
 one answer of each copy counts. A copy that is rebuilt and executes the same commands again is held to what it told
 before, as it is to what is agreed. Only after a wrong answer does it answer anew, and by then `Peer.hold_to` has
 dropped what it told from there on. One that executed a command and forgot the answer goes with the first that it hears.
+Majorities that are two changes of members apart need not share a copy: see `_may_contradict`.
 
 These indices say how far things are. Always confirmed <= agreed <= ledger.last.
 `executed` is behind `agreed` in a replay, and ahead of it while the peers' answers are on their way.
@@ -39,7 +40,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable
 from statistics import median_low
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 import structlog
 
@@ -57,6 +58,7 @@ from outlive.replica.answers import (
     first_unheard_error,
     matching_count,
     may_have_failed,
+    may_have_other_majority,
     of_other_requests,
     surely_failed,
     told_by_majority,
@@ -64,7 +66,7 @@ from outlive.replica.answers import (
 )
 from outlive.replica.excuses import Excuses
 from outlive.replica.kept_ledger import KeptLedger
-from outlive.replica.notes import FOR_EVER, Electorate
+from outlive.replica.notes import FOR_EVER, ReadLog
 from outlive.replica.omissions import Omissions
 from outlive.replica.outvoted import outvoted
 from outlive.replica.peers import CODEC, Answers, AskAnswers, Peer, PeerChannel, decoded, has_other_log
@@ -73,25 +75,6 @@ from outlive.types import Index, ReplicaId
 log = structlog.get_logger(room="replica")
 
 FAILS_AGAIN = "a request fails here, and the other copies have forgotten whether it succeeded there"
-
-
-class ReadLog(Protocol):
-    """What was read of the log."""
-
-    @property
-    def known(self) -> Index:
-        """It was read up to here."""
-        ...
-
-    @property
-    def electorate(self) -> Electorate:
-        """Whose answers count, up to there."""
-        ...
-
-    @property
-    def trimmed(self) -> Index:
-        """Commands up to here are gone from the log, and never executed again."""
-        ...
 
 
 class WrongAnswer(NamedTuple):
@@ -123,6 +106,8 @@ class Agreement:
         self.on_split: Callable[[Index], None] = lambda index: None
         self.never_answers: Callable[[ReplicaId, Index], bool] = lambda replica, index: False
         """Whether a replica has committed itself not to answer a command that it has not answered yet."""
+        self.reported: Callable[[ReplicaId, Index], bytes] = lambda replica, index: b""
+        """Returns the answer to which a replica has committed itself in the log, if any."""
         self.on_wrong_past: Callable[[Index], None] = lambda index: None
         """Is told of an answer that this copy gave and the majority did not, where no rebuild follows at once."""
         self.on_failed_elsewhere: Callable[[Index], None] = lambda index: None
@@ -481,6 +466,8 @@ class Agreement:
     def _count(self, first: Index, last: Index) -> bytes:
         """Return digests from `first` on that a majority has told."""
         electorate = self._ahead.electorate
+        if has_changed := len(self._ahead.electorates_since(first)) > 1:
+            last = first
         if self._ledger.run(first, first) == UNKNOWN:
             self._join(first)
         told = {voter: self._told_by(voter, first, last) for voter in electorate.voters}
@@ -490,7 +477,23 @@ class Agreement:
         digests = told_by_majority(answers, electorate.majority) if len(answers) >= electorate.majority else b""
         if not digests and len(answers) > 1 and self._is_split(first, told, electorate.majority):
             self.on_split(first)
+        if digests and has_changed and self._may_contradict(first, digests):
+            self.on_split(first)
+            return b""
         return digests
+
+    def _may_contradict(self, index: Index, digest: bytes) -> bool:
+        """Say whether earlier voters may have agreed on another answer, which one of them is known to have given.
+
+        Say that 1 and 2 answered X, and 3 answered Y. Then 1 told its client, died unheard, and was replaced by 4. If
+        3 and 4 agreed on Y, the client's answer would change. Nobody can tell what 1 said, so an operator decides.
+        """
+        for electorate in self._ahead.electorates_since(index):
+            voters = [voter for voter in electorate.voters if not self.never_answers(voter, index)]
+            told = [self._told_by(voter, index, index) or self.reported(voter, index) for voter in voters]
+            if may_have_other_majority(told, digest, electorate.majority):
+                return True
+        return False
 
     def _join(self, index: Index) -> None:
         """Take a peer's answer for the one that this copy forgot. If it went with any, two could have a majority.

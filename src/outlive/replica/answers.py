@@ -275,6 +275,13 @@ def told_by_majority(told: Collection[bytes], majority: int) -> bytes:
     return longest[-1] if all(digests.startswith(longest[-1]) for digests in longest) else digest
 
 
+def may_have_other_majority(told: Collection[bytes], digest: bytes, majority: int) -> bool:
+    """Say whether another answer than `digest` is told, and would have a majority with those who tell none."""
+    silent = sum(one in (b"", UNKNOWN) for one in told)
+    others = Counter(one for one in told if one and not _agree(one, digest))
+    return any(count + silent >= majority for count in others.values())
+
+
 class Ledger:
     """Digests of consecutive answers, from index `first` to `last`."""
 

@@ -190,7 +190,10 @@ class Applier:
         return Facts(base, self.membership, self.time_ms, self.digest, self.digest_complete, self.log_bytes)
 
     def lose(self) -> None:
-        """The service is gone, and with it all it held: no read is due before it is back."""
+        """The service is gone, and with it all it held: no read is due before it is back.
+
+        The session table and `Agreement.executed` still tell of the old one, until `load`. The copy is not ready then.
+        """
         self.stop()
         self.applied = self.point = 0
 

@@ -174,6 +174,7 @@ class Majority:
         self.agreement.on_failed_elsewhere = self._on_failed_elsewhere
         self.agreement.next_set_aside = self.rulings.next_set_aside
         self.agreement.never_answers = self.rulings.never_answers
+        self.agreement.reported = self.rulings.reported
         self.rulings.on_ruled = self._on_ruled
         self.rulings.on_retrial = self._on_retrial
         self.rulings.on_excused = lambda first, last, lost: self.agreement.excuse(first, last, lost=lost)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import bisect
 from collections.abc import Callable
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, Protocol
 
 import msgspec
 
@@ -118,6 +118,29 @@ class Electorate(NamedTuple):
         return len(self.voters) // 2 + 1
 
 
+class ReadLog(Protocol):
+    """What was read of the log."""
+
+    @property
+    def known(self) -> Index:
+        """It was read up to here."""
+        ...
+
+    @property
+    def electorate(self) -> Electorate:
+        """Whose answers count, up to there."""
+        ...
+
+    def electorates_since(self, index: Index) -> list[Electorate]:
+        """Return who voted when a command was ordered, and since."""
+        ...
+
+    @property
+    def trimmed(self) -> Index:
+        """Commands up to here are gone from the log, and never executed again."""
+        ...
+
+
 class LogAhead:
     """Reads the log as it grows. `on_note` is given each note and its index, `on_news` is told of each stretch read.
 
@@ -185,7 +208,7 @@ class LogAhead:
         """Whose answers count, for all of the log that was read: those who vote now, for the others may be gone."""
         return self._electorates[-1][1]
 
-    def electorates(self, index: Index) -> list[Electorate]:
+    def electorates_since(self, index: Index) -> list[Electorate]:
         """Return who voted when the command at `index` was ordered, and since; none if it was not read."""
         if not self._electorates[0][0] <= index <= self.known:
             return []

@@ -223,6 +223,11 @@ class Rulings:
         report = self._reports.get(index, {}).get(replica)
         return report is not None and not report.answer
 
+    def reported(self, replica: ReplicaId, index: Index) -> bytes:
+        """Return the answer that a replica has reported for a command; nothing if it has reported none."""
+        report = self._reports.get(index, {}).get(replica)
+        return b"" if report is None else report.answer
+
     def admit(self, index: Index) -> bool:
         """Let this copy execute a command, or have it wait until `on_news`. A suspect that is let in is on trial."""
         if not self.is_suspect(index) or index <= self._agreement.agreed:
@@ -449,7 +454,7 @@ class Rulings:
 
     def _judge(self, index: Index) -> None:
         """Set a command aside if no answer to it can have had a majority, whenever that was counted."""
-        electorates = self._ahead.electorates(index)
+        electorates = self._ahead.electorates_since(index)
         reports = self._reports[index].values()
         if not electorates or self.of(index) is not None or any(_may_be_answered(one, reports) for one in electorates):
             return
@@ -510,7 +515,7 @@ class Rulings:
         """Tell of the first command that is not agreed, if it is in question and nothing comes of that for long."""
         executed = self._agreement.executed
         replays = executed < index - 1
-        is_on_trial = executed < index == self._trying  # which may take minutes
+        is_on_trial = executed < index == self._trying and index not in self._mine  # it may take minutes
         awaits_trial = replays or is_on_trial
         if self._next.at != index or awaits_trial or self.of(index) is not None or not self.is_suspect(index):
             self._next, self.undecided = _Since(index, now), 0
