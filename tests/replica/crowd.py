@@ -15,8 +15,8 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple, NoReturn, Self
 
-from outlive.replica.agreement import Agreement, WrongAnswer
-from outlive.replica.answers import DIGEST_BYTES, NOT_EXECUTED, UNKNOWN
+from outlive.replica.agreement import Agreement
+from outlive.replica.answers import DIGEST_BYTES, NOT_EXECUTED, UNKNOWN, WrongAnswer
 from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.notes import FOR_EVER, Electorate
 from outlive.sim.clock import UNITS_PER_SECOND, Clock

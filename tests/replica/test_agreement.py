@@ -15,8 +15,7 @@ from tests.replica.crowd import RIGHT, Copy, Crowd, Network, answer
 from outlive import limits
 from outlive.errors import LogsDiffer, StorageBroken
 from outlive.replica import kept_ledger
-from outlive.replica.agreement import WrongAnswer
-from outlive.replica.answers import NOT_EXECUTED, SAID_503, UNKNOWN, to_request
+from outlive.replica.answers import NOT_EXECUTED, SAID_503, UNKNOWN, WrongAnswer, to_request
 from outlive.replica.notes import FOR_EVER, Electorate
 from outlive.types import ReplicaId
 
@@ -91,19 +90,19 @@ def test_who_was_removed_is_not_waited_for() -> None:
         assert one.agreement.confirmed == 2
 
 
-@pytest.mark.parametrize("witness_is_heard", [True, False])
-def test_a_newcomer_does_not_outvote_an_answer_that_may_have_left(witness_is_heard: bool) -> None:
-    """Replica 1 may have agreed with 2, told its client, and died. If 2 is away too, its report is in the log."""
+@pytest.mark.parametrize("witness", ["is heard", "is away", "was removed"])
+def test_a_newcomer_does_not_outvote_an_answer_that_may_have_left(witness: str) -> None:
+    """Replica 1 may have agreed with 2, told its client, and died. If 2 was removed too, its report is in the log."""
     with Crowd(4) as crowd:
         crowd.voters[0] = 1, Electorate((ONE, TWO, THREE))
         crowd.order(1)
-        crowd.away = {ONE} if witness_is_heard else {ONE, TWO}
-        crowd.let_vote(2, 3, 4)
+        crowd.away = {ONE} if witness == "is heard" else {ONE, TWO}
+        crowd.let_vote(*((3, 4) if witness == "was removed" else (2, 3, 4)))
         _, two, *rest = crowd.copies.values()
         two.give(said := bytes([1]) * 16)
         crowd.pass_time()
         for copy in rest:
-            if not witness_is_heard:
+            if witness == "was removed":
                 copy.agreement.reported = lambda replica, index: said if replica == TWO else b""
             copy.execute()
         crowd.pass_time()

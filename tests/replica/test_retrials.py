@@ -172,6 +172,21 @@ async def test_copies_are_held_to_what_they_answer_after_a_command_was_undone(un
     assert (undone.troubles[ONE][0].why, undone.troubles[ONE][0].parts) == (IN_A_REPLAY, {})
 
 
+async def test_what_followed_a_dropped_failure_stays_agreed(tmp_path: Path) -> None:
+    """Each copy would take it back at its own moment, and some would learn the old answers anew from a peer."""
+    three = Three(tmp_path, 2)
+    for me in (ONE, TWO, THREE):
+        three.answer(me, 1, status=500)
+        three.answer(me, 2, status=503)
+    view = three.views[ONE]
+    await until(lambda: view.agreement.confirmed == 2)
+    view.rulings.tell(SetAside(1, has_retrial=True))
+    await until(lambda: three.troubles[ONE])
+    view.restart(0, 0, three.orderings[ONE].membership, SessionTable())
+    view.record(1, command(1), Outcome(502, b"", b""), NOT_EXECUTED, more=False)
+    assert (view.agreement.agreed, view.agreement.said_503(2), view.agreement.differs) == (2, True, False)
+
+
 async def test_a_drop_that_is_ordered_twice_has_one_retrial(undone: Three) -> None:
     """Copies are not rebuilt for the second. They would answer UNKNOWN, and histories would never be compared again."""
     execute_without_the_first(undone, ONE, 201)

@@ -23,8 +23,7 @@ from tests.replica.parts import (
 
 from outlive import limits
 from outlive.errors import Misuse
-from outlive.replica.agreement import WrongAnswer
-from outlive.replica.answers import UNKNOWN, AnswerDigest, to_request
+from outlive.replica.answers import UNKNOWN, AnswerDigest, WrongAnswer, to_request
 from outlive.replica.apply import OUTCOME_FORGOTTEN, Applied
 from outlive.replica.majority import Trouble
 from outlive.replica.notes import Report, Resume, SetAside, Unrepeatable

@@ -23,8 +23,8 @@ These indices say how far things are. Always confirmed <= agreed <= ledger.last.
 `executed` is behind `agreed` in a replay, and ahead of it while the peers' answers are on their way.
 
     ledger.last   the last answer known here, this copy's own or an agreed one
-    agreed        up to here each command has a majority's answer, or is set aside; it goes back only if an operator
-                  drops a failed command
+    agreed        up to here each command has a majority's answer, or is set aside; it goes back only where a replay
+                  after an operator's drop passes by another command that had failed
     executed      the last command that this copy has answered since its service was started
     confirmed     this copy gave the agreed answers up to here: the earlier of the two, less if it differs
     may_leave     the same; where answers leave at once, `executed`, less if it differs. Reads go by this;
@@ -40,7 +40,6 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable
 from statistics import median_low
-from typing import NamedTuple
 
 import structlog
 
@@ -52,6 +51,7 @@ from outlive.replica.answers import (
     SAID_503,
     UNKNOWN,
     Ledger,
+    WrongAnswer,
     any_server_error,
     count_until_set_aside,
     excused,
@@ -75,14 +75,6 @@ from outlive.types import Index, ReplicaId
 log = structlog.get_logger(room="replica")
 
 FAILS_AGAIN = "a request fails here, and the other copies have forgotten whether it succeeded there"
-
-
-class WrongAnswer(NamedTuple):
-    """This copy's answer, and the one that it is held to; that is UNKNOWN if nobody can tell it any more."""
-
-    at: Index
-    ours: bytes
-    agreed: bytes
 
 
 class Agreement:
@@ -200,7 +192,7 @@ class Agreement:
         if digest != NOT_EXECUTED and self.next_set_aside(index) == index:
             self._found_wrong(WrongAnswer(index, digest, NOT_EXECUTED))  # it was at the service when that was decided
             return
-        if digest == NOT_EXECUTED and self.has_answer(index):  # see `Rulings._set_aside_by_operator`
+        if digest == NOT_EXECUTED and self.has_answer(index):
             self.agreed = min(self.agreed, index - 1)  # what followed is answered anew
             self._ledger.cut(index - 1)
         was_forgotten = index > self.agreed and self._ledger.get(index) == UNKNOWN
@@ -282,6 +274,8 @@ class Agreement:
         first, last = max(first, self._ledger.first), min(last, self.agreed)
         if first <= last:
             self._ledger.put(first, excused(self._ledger.run(first, last), lost=lost))
+            if self.next_set_aside(first) == first and self.has_answer(first):  # an operator has dropped a failure
+                self._ledger.put(first, UNKNOWN)
 
     def left_out(self, index: Index) -> bytes:
         """Return the agreed digest of a command that a replay has to leave out; nothing if it is to be executed."""
@@ -466,8 +460,8 @@ class Agreement:
     def _count(self, first: Index, last: Index) -> bytes:
         """Return digests from `first` on that a majority has told."""
         electorate = self._ahead.electorate
-        if has_changed := len(self._ahead.electorates_since(first)) > 1:
-            last = first
+        if voters_changed := len(self._ahead.electorates_since(first)) > 1:
+            last = first  # `_may_contradict` looks at one command at a time
         if self._ledger.run(first, first) == UNKNOWN:
             self._join(first)
         told = {voter: self._told_by(voter, first, last) for voter in electorate.voters}
@@ -477,21 +471,24 @@ class Agreement:
         digests = told_by_majority(answers, electorate.majority) if len(answers) >= electorate.majority else b""
         if not digests and len(answers) > 1 and self._is_split(first, told, electorate.majority):
             self.on_split(first)
-        if digests and has_changed and self._may_contradict(first, digests):
+        if digests and voters_changed and self._may_contradict(first, digests):
             self.on_split(first)
             return b""
         return digests
 
     def _may_contradict(self, index: Index, digest: bytes) -> bool:
-        """Say whether earlier voters may have agreed on another answer, which one of them is known to have given.
+        """Say whether earlier voters may have agreed on another answer: one has told it, or is away and may yet.
 
         Say that 1 and 2 answered X, and 3 answered Y. Then 1 told its client, died unheard, and was replaced by 4. If
         3 and 4 agreed on Y, the client's answer would change. Nobody can tell what 1 said, so an operator decides.
         """
+        heard = {self._me, *filter(self._is_here, self._peers)}
+        away = {*self._ahead.electorate.voters} - heard
         for electorate in self._ahead.electorates_since(index):
             voters = [voter for voter in electorate.voters if not self.never_answers(voter, index)]
-            told = [self._told_by(voter, index, index) or self.reported(voter, index) for voter in voters]
-            if may_have_other_majority(told, digest, electorate.majority):
+            told = {voter: self._told_by(voter, index, index) or self.reported(voter, index) for voter in voters}
+            may_yet_tell = any(not told[voter] for voter in away & told.keys())
+            if may_have_other_majority(told.values(), digest, electorate.majority, may_yet_tell=may_yet_tell):
                 return True
         return False
 

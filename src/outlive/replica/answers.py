@@ -27,6 +27,7 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterable
 from hashlib import blake2b
+from typing import NamedTuple
 
 from outlive import limits
 from outlive.types import Index, Outcome
@@ -59,6 +60,14 @@ _OWN = (b"outlive-", b"log-index")
 _EXPIRY = re.compile(rb";\s*expires=[^;]*", re.IGNORECASE)
 """Of a cookie: its server counts it from the moment of the answer."""
 _HEADS_MAX = 1024
+
+
+class WrongAnswer(NamedTuple):
+    """This copy's answer, and the one that it is held to; that is UNKNOWN if nobody can tell it any more."""
+
+    at: Index
+    ours: bytes
+    agreed: bytes
 
 
 class AnswerDigest:
@@ -275,11 +284,11 @@ def told_by_majority(told: Collection[bytes], majority: int) -> bytes:
     return longest[-1] if all(digests.startswith(longest[-1]) for digests in longest) else digest
 
 
-def may_have_other_majority(told: Collection[bytes], digest: bytes, majority: int) -> bool:
-    """Say whether another answer than `digest` is told, and would have a majority with those who tell none."""
+def may_have_other_majority(told: Collection[bytes], digest: bytes, majority: int, *, may_yet_tell: bool) -> bool:
+    """Say whether another answer than `digest` is told, or may yet be, and has a majority with those who tell none."""
     silent = sum(one in (b"", UNKNOWN) for one in told)
     others = Counter(one for one in told if one and not _agree(one, digest))
-    return any(count + silent >= majority for count in others.values())
+    return (bool(others) or may_yet_tell) and max(others.values(), default=0) + silent >= majority
 
 
 class Ledger:

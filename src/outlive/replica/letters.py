@@ -53,7 +53,12 @@ _WHY = {
     "alone": "One copy can't give the agreed answer to the request any more, and stays away",
     "ends later": "The service ends each time it executes the request again, at once or soon after",
 }
-_LIKELY = {"set-cookie": "random session ids", "location": "random ids", "etag": "times or random ids"}
+_LIKELY = {
+    "set-cookie": "random session ids",
+    "location": "random ids",
+    "etag": "times or random ids",
+    "status": "a fault at some copies (see their logs), or chance",
+}
 
 
 def request_line(head: bytes) -> str:

@@ -20,12 +20,13 @@ import structlog
 from outlive import limits
 from outlive.errors import StorageBroken
 from outlive.ordering import Ordering
-from outlive.replica.agreement import Agreement, WrongAnswer
+from outlive.replica.agreement import Agreement
 from outlive.replica.answers import (
     NOT_EXECUTED,
     SAID_503,
     UNKNOWN,
     AnswerDigest,
+    WrongAnswer,
     differing_part,
     is_undone,
     may_be_transient,

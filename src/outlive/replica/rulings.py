@@ -392,12 +392,8 @@ class Rulings:
     def _set_aside_by_operator(self, at: Index, note: SetAside) -> None:
         """Set a command aside by an operator's word. What followed may rest on it, so that is answered anew.
 
-        Say that 7 is dropped by a note at 20. All of 7 to 19 are excused as lost, which erases successes from the
-        ledger and keeps failures:
-
-            7 had got   the ledger has   when a replay passes 7 by
-            201         UNKNOWN          that matches, and `agreed` stays; the note's retrial compares the copies
-            500         500              that can't match, so `Agreement.record` cuts the ledger, and `agreed` is 6
+        Say that 7 is dropped by a note at 20. All of 7 to 19 are excused as lost, which erases 7 and the successes from
+        the ledger. Later failures stay: their clients may have sent them again. The note's retrial compares the copies.
         """
         index = note.index
         if note.has_retrial:
@@ -541,7 +537,8 @@ def _differing(reports: Collection[Report]) -> str:
     """Name the parts of the answers that are not the same in all reports."""
     told = [report.parts for report in reports if report.parts]
     names = dict.fromkeys(name for parts in told for name in parts)
-    return ", ".join(name for name in names if len({parts.get(name) for parts in told}) > 1)
+    differing = [name for name in names if len({parts.get(name) for parts in told}) > 1]
+    return "status" if "status" in differing else ", ".join(differing)  # the rest follows, and may be of our own 502
 
 
 def _load(file: Path) -> list[Report]:

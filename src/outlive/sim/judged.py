@@ -20,8 +20,8 @@ from outlive.consensus.core import (
     Status,
     Trace,
 )
-from outlive.replica.agreement import Agreement, WrongAnswer
-from outlive.replica.answers import UNKNOWN
+from outlive.replica.agreement import Agreement
+from outlive.replica.answers import UNKNOWN, WrongAnswer
 from outlive.sim.clock import Transcript
 from outlive.sim.invariants import Invariants
 from outlive.sim.swarm import Faults
