@@ -584,3 +584,12 @@ async def test_who_fails_where_others_do_not_gives_up_in_the_end(copy: Copy, mon
     assert not copy.recovery.ready, "clients were told that it was done"
     copy.majority.rulings.tell(Resume(1))
     await copy.ready(1)
+
+
+async def test_what_is_ordered_while_the_service_loads_was_not_answered_before_a_power_cut(copy: Copy) -> None:
+    """Else this copy could not report such a command, and only an operator could set it aside."""
+    copy.majority.agreement._ledger.forgotten_until = None
+    copy.process.start_fresh = lambda *_, **__: asyncio.Event().wait()  # type: ignore[method-assign,assignment]
+    copy.deliver(1)
+    copy.run()
+    await until(lambda: copy.majority.agreement.forgotten_until == 1, 5)

@@ -150,6 +150,8 @@ class Recovery:
 
     async def run(self) -> None:
         """Recover for ever; ends by being cancelled."""
+        if self._majority.agreement.forgotten_until is None:
+            self._ordering.read_barrier(self._bound_forgotten)
         try:
             while True:
                 await self._cycle()
@@ -293,9 +295,7 @@ class Recovery:
         """
         target = await self._barrier()
         while self._applier.point < target or self._behind > limits.LAG_MAX // 2 or self._is_stalled():
-            self._bound_forgotten(target)
             await asyncio.sleep(limits.TICK_SECONDS)
-        self._bound_forgotten(target)
         agreement, since = self._majority.agreement, self._loop.time()
         answered = agreement.agreed
         while self._applier.applied < answered or agreement.differs:  # one that differs is about to be rebuilt
@@ -344,10 +344,15 @@ class Recovery:
         return await reached
 
     def _bound_forgotten(self, target: Slot) -> None:
-        """Note how far this copy may have answered in an earlier life: no further than the first barrier tells of."""
-        agreement = self._majority.agreement
-        if agreement.forgotten_until is None and self._ordering.status().point >= target:
-            agreement.bound_forgotten(self._ordering.base_at(target).index)
+        """Note how far this copy may have answered in an earlier life: no further than the sidecar's first barrier.
+
+        It does not wait for the service: what is ordered while that loads could never be reported.
+        """
+        if self._ordering.status().point < target:
+            self._loop.call_later(limits.TICK_SECONDS, self._bound_forgotten, target)
+        else:
+            base = self._ordering.base_at(max(target, self._ordering.base.slot))
+            self._majority.agreement.bound_forgotten(base.index)
 
     def _is_stalled(self) -> bool:
         """Say whether it is silent, or busy with a command for longer than is usual, while a peer has answered that."""

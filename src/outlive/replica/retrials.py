@@ -16,6 +16,8 @@ Say that 8 and 9 wait behind an undecided 7, which an operator drops by a note a
 
 If no majority gives one answer at 10, that note is set aside, and writes are refused. The answers to 8 and 9 stay held.
 The next drop, at 11, begins a retrial of 7 to 10.
+
+A copy still stands by an answer that it gave before the drop and that is not agreed yet, for only one of each counts.
 """
 
 from __future__ import annotations
