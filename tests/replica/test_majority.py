@@ -9,7 +9,7 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 from tests.replica.parts import ALONE, WORLD, Echo, MemoryOrdering, batch_of, command, no_room, until
-from tests.replica.three import ONE, THREE, TWO, Three, digest_of
+from tests.replica.three import ONE, THREE, TWO, Three, answer, digest_of
 
 from outlive import limits
 from outlive.ops.view import doubts
@@ -17,9 +17,10 @@ from outlive.replica import kept_ledger, majority
 from outlive.replica.agreement import FAILS_AGAIN
 from outlive.replica.answers import UNKNOWN
 from outlive.replica.apply import OUTCOME_FORGOTTEN
+from outlive.replica.halts import Ruling
 from outlive.replica.letters import letter
 from outlive.replica.majority import Majority, MajorityOptions, Trouble
-from outlive.replica.notes import Resume, SetAside
+from outlive.replica.notes import Report, Resume, SetAside
 from outlive.replica.sessions import SessionTable
 from outlive.replica.stand_in import Nobody
 from outlive.types import Outcome, ReplicaId
@@ -368,6 +369,25 @@ async def test_a_wrong_answer_is_marked_though_the_copy_is_rebuilt_for_a_later_c
         three.answer(me, 1)
     await until(lambda: late.agreement.agreed >= 1)
     assert late.wrong.at == 1
+
+
+async def test_answers_of_another_status_are_named_by_that_alone(tmp_path: Path) -> None:
+    """The rest follows from it, and may be of a 502 that the service never sent."""
+    three = Three(tmp_path, 1)
+    for me, status in ((ONE, 200), (TWO, 500), (THREE, 502)):
+        three.answer(me, 1, b"%d" % me, status)
+    ruling = three.views[ONE].rulings.of
+    await until(lambda: ruling(1))
+    assert ruling(1) == Ruling(1, "differs", "status")
+
+
+async def test_the_log_tells_what_a_replica_has_answered_that_is_not_heard(tmp_path: Path) -> None:
+    """A newcomer could outvote that answer otherwise, once the replica is removed."""
+    three = Three(tmp_path, 1)
+    reported, said = three.views[ONE].agreement.reported, answer(201)
+    three.views[TWO].rulings.tell(Report(1, TWO, said, "differs", {}))
+    await until(lambda: three.views[ONE].ahead.known == 2)
+    assert (reported(TWO, 1), reported(THREE, 1)) == (said, b"")
 
 
 def lose_answer(three: Three, me: ReplicaId) -> Majority:

@@ -529,6 +529,19 @@ async def test_a_snapshot_in_slight_doubt_is_used_once_the_earlier_one_has_faile
     assert restorer.unconfirmed == "it differs"
 
 
+@pytest.mark.parametrize("version", ["", "new"])
+async def test_a_start_from_another_versions_snapshot_is_told(tmp_path: Path, version: str) -> None:
+    copy = Copy(1, tmp_path, Mesh())
+    copy.run()
+    copy.deliver(*range(1, 11))
+    await copy.has_snapshot(10)
+    copy.restorer.version = version
+    assert not copy.restorer.has_migrated
+    await copy.restorer.restore(copy.store.held[0])
+    assert copy.restorer.has_migrated == bool(version)
+    await copy.close()
+
+
 async def test_a_snapshot_that_is_dropped_while_it_is_read_back_has_failed_no_restore(tmp_path: Path) -> None:
     store, ordering = SnapshotStore(tmp_path, CLUSTER), MemoryOrdering([batch_of(command(n)) for n in range(30)])
 
