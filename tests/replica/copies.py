@@ -117,11 +117,12 @@ class Copy:
         driver: StateDriver | None = None,
         keeper: Keeper | None = None,
         trimmed: Slot = 0,
+        replicas: int = 3,
     ) -> None:
         self.me = ReplicaId(number)
         self.keeper = Keeper() if keeper is None else keeper
         self.process = Process(self.keeper)
-        self.ordering = MemoryOrdering(log)
+        self.ordering = MemoryOrdering(log, replicas)
         if trimmed:
             self.ordering.trim(self.ordering.base_at(trimmed))
         self.store = SnapshotStore(directory, CLUSTER)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
 
@@ -22,7 +23,7 @@ from outlive.replica.stand_in import DrillReport
 from outlive.replica.transfer_messages import Offer
 from outlive.replica.trimming import Trimmer
 from outlive.storage.snapshots import Partial, Snapshot, SnapshotStore
-from outlive.types import Batch, ReplicaId
+from outlive.types import Batch, ReplicaId, founding
 
 DISTANCE = 30
 PARTED = DrillReport("parted", difference=Difference("/notes/3", "row 1", IDS))
@@ -42,8 +43,8 @@ def errors(first: int, last: int) -> dict[int, int]:
 class Drilling:
     """A copy with all that trims its log; what its drills find is what the test says."""
 
-    def __init__(self, number: int, directory: Path, mesh: Mesh, log: list[Batch], obstacle: str) -> None:
-        self.copy = Copy(number, directory / "snapshots", mesh, log, entries=DISTANCE)
+    def __init__(self, number: int, directory: Path, mesh: Mesh, log: list[Batch], obstacle: str, size: int) -> None:
+        self.copy = Copy(number, directory / "snapshots", mesh, log, entries=DISTANCE, replicas=size)
         self.home = directory / "drill"
         (self.home / "app").mkdir(parents=True)
         self.report: DrillReport | Exception = DrillReport("passed")
@@ -88,7 +89,7 @@ class Cluster:
         self.log: list[Batch] = []
         mesh = Mesh()
         self.members = [
-            Drilling(number, directory / str(number), mesh, self.log, obstacle) for number in range(1, size + 1)
+            Drilling(number, directory / str(number), mesh, self.log, obstacle, size) for number in range(1, size + 1)
         ]
         for member in self.members[1:]:
             member.copy.ordering.leads = False
@@ -290,10 +291,10 @@ async def test_a_peers_snapshot_does_not_stay_where_a_drill_finds_no_room(
     assert not fetched[0].path.exists()
 
 
-async def test_a_peers_snapshot_that_comes_too_late_for_its_drill_does_not_stay(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 1.0)
+@pytest.fixture
+async def slow_fetch(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> asyncio.Event:
+    """Have a drill wait for a peer's snapshot, though it has a later one of its own; return what lets that through."""
+    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 0.3)
     fetch, asked, through = Downloader._manifest, asyncio.Event(), asyncio.Event()
 
     async def slowly(downloader: Downloader, source: ReplicaId, offer: Offer) -> bytes:
@@ -305,15 +306,47 @@ async def test_a_peers_snapshot_that_comes_too_late_for_its_drill_does_not_stay(
     monkeypatch.setattr(Downloader, "_manifest", slowly)
     await cluster.goes_on(DISTANCE)
     await until(asked.is_set)
+    since = time.monotonic()
     await cluster.goes_on(DISTANCE)
-    await until(cluster.drilled)
-    (one,) = cluster.drilled()
+    await until(lambda: time.monotonic() - since > 2 * limits.SNAPSHOT_HEARD_SECONDS)
+    return through
+
+
+async def test_a_copy_is_not_compared_with_itself_however_slow_its_peers(
+    cluster: Cluster, slow_fetch: asyncio.Event
+) -> None:
+    """All logs would be cut at its snapshot. If it had lost a write, no copy could get that back."""
+    assert not cluster.drilled()
+    slow_fetch.set()
+    await until(lambda: all(member.copy.store.proven for member in cluster.members))
+
+
+async def test_a_peers_snapshot_that_comes_too_late_for_its_drill_does_not_stay(
+    cluster: Cluster, slow_fetch: asyncio.Event
+) -> None:
+    (one,) = (member for member in cluster.members if member.copy.store.in_drill)
+    one.copy.ordering.membership = founding({one.copy.me: "127.0.0.1:1"})
+    await until(lambda: one.seen)
     (((_, start), *_),) = one.seen
     own = {*one.home.parent.glob("snapshots/*")}
     with capture_logs() as logs:
-        through.set()
+        slow_fetch.set()
         await until(lambda: any(line["event"] == "snapshot fetched" and line["index"] > start for line in logs))
     assert {*one.home.parent.glob("snapshots/*")} == own
+
+
+async def test_peers_hear_of_a_checkpoint_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Where checkpoints come fast, what is told once a second is gone before a drill can ask for it."""
+    monkeypatch.setattr(limits, "SNAPSHOT_TELL_SECONDS", 60.0)
+    cluster = Cluster(tmp_path, 3)
+    copies = [member.copy for member in cluster.members]
+    await until(lambda: all(len(copy.transfer.live()) == 2 for copy in copies))
+    cluster.log += [batch_of(command(number)) for number in range(1, DISTANCE + 1)]
+    for copy in copies:
+        copy.ordering.on_delivered()
+    await until(lambda: all(sum(map(bool, copy.transfer.live().values())) == 2 for copy in copies))
+    for member in cluster.members:
+        await member.close()
 
 
 async def test_the_two_copies_that_differ_are_named(cluster: Cluster) -> None:

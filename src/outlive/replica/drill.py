@@ -1,8 +1,8 @@
 """The restore drill: no snapshot stands for the log before a service was started from one.
 
 Now and then one replica of the cluster has a stand-in begin with a snapshot, execute the log up to a later one, and
-compares the two states. The later one is a peer's if that comes in time: then it also shows whether the copies are
-still equal. It takes place in a process of its own; here is decided when, and what follows:
+compares the two states. The later one is a peer's, so it also shows whether the two copies are still
+equal. It takes place in a process of its own; here is decided when, and what follows:
 
     passed    the earlier snapshot is *proven*: peers fetch it, and every replica may trim its log up to there
     failed    the log is kept from the last proven snapshot on, and the operator is told why
@@ -121,8 +121,9 @@ class Drill:
         return self._statistics.result in _TOLD
 
     def on_checkpoint(self, snapshot: Snapshot) -> None:
-        """Count a checkpoint of this replica."""
+        """Count a checkpoint of this replica, and offer it to a peer's drill before it is replaced."""
         self._taken.append(snapshot.slot)
+        self._transfer.announce()
 
     async def run(self) -> None:
         """Look for ever; ends by being cancelled."""
@@ -174,11 +175,10 @@ class Drill:
     async def _pair(self) -> tuple[Snapshot, Snapshot, ReplicaId]:
         """Return this replica's last snapshot, one of a later slot (maybe of the same index), and whose that is.
 
-        Its own next one does no more than show that the service repeats itself. It is taken without peers, and where
-        checkpoints follow each other faster than they can be fetched.
+        Only the sole voter may take its own next one. Every log is cut at what has passed, so a fault of this copy
+        would become that of all.
         """
-        last, loop = self._taken[-1], asyncio.get_running_loop()
-        patient_until = loop.time() + limits.SNAPSHOT_HEARD_SECONDS
+        last = self._taken[-1]
         while True:
             if held := self._store.held:
                 start = next((snapshot for snapshot in held if snapshot.slot <= last), held[-1])  # or the oldest
@@ -186,7 +186,7 @@ class Drill:
                 if borrowed := self._transfer.borrow(start.slot):
                     return start, borrowed.snapshot, borrowed.peer
                 own = [one for one in held if start.slot < one.slot <= self._ordering.status().point]
-                if own and (loop.time() >= patient_until or not any(self._transfer.live().values())):
+                if own and self._ordering.membership.voters == (self._me,):
                     self._store.pin(own[-1].hash)
                     return start, own[-1], self._me
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)

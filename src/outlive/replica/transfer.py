@@ -199,6 +199,10 @@ class Transfer:
 
     # --- telling -----------------------------------------------------------------------------------------------------
 
+    def announce(self) -> None:
+        """Tell all peers now what is offered here."""
+        self._tell(self._channel.peers())
+
     async def _tell_for_ever(self) -> None:
         while True:
             self._tell(self._channel.peers(), self.samples.news() if self.samples else ())
@@ -329,6 +333,7 @@ class Transfer:
             self.give_back()
 
     def _is_needed(self, offer: Offer) -> bool:
+        """Even if it may hold what was undone: nothing else leads on, and the note that undid it is read again."""
         return self._newest_slot() < self._needed <= offer.slot and offer.snapshot not in self.store.doubted
 
     def _is_useful(self, offer: Offer) -> bool:
