@@ -103,7 +103,7 @@ def test_a_newcomer_does_not_outvote_an_answer_that_may_have_left(witness: str) 
         crowd.pass_time()
         for copy in rest:
             if witness == "was removed":
-                copy.agreement.reported = lambda replica, index: said if replica == TWO else b""
+                copy.agreement.reported = lambda index: {TWO: said}
             copy.execute()
         crowd.pass_time()
         assert [(copy.agreement.agreed, copy.splits[:1]) for copy in rest] == [(0, [1])] * 2

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from tests.replica.three import answer
+from tests.replica.crowd import Crowd
+from tests.replica.three import ONE, THREE, TWO, answer
 
-from outlive.replica.answers import DIGEST_BYTES, matching_count
+from outlive.replica.answers import DIGEST_BYTES, NOT_EXECUTED, matching_count
 from outlive.replica.excuses import Excuses
+from outlive.replica.notes import FOR_EVER
 
 
 def test_only_the_status_counts_where_commands_are_excused() -> None:
@@ -16,3 +18,32 @@ def test_only_the_status_counts_where_commands_are_excused() -> None:
     assert [matching_count(answer(200, b"tuesday"), one) for one in each] == [0, 1, 1, 0]
     assert not any(matching_count(answer(404), one) for one in each)
     assert [index for index in range(9) if index in excuses] == [4, excuses.last] == [4, 5]
+
+
+def test_a_copy_that_hears_of_a_drop_before_it_reads_the_note_keeps_its_answer_back() -> None:
+    with Crowd() as crowd:
+        crowd.order(1)
+        crowd.away = {THREE}
+        for me, copy in crowd.copies.items():
+            copy.give(answer(200, b"another" if me == THREE else b"agreed"))
+        crowd.pass_time()
+        for agreement in (crowd.copies[ONE].agreement, crowd.copies[TWO].agreement):
+            agreement.next_set_aside = lambda first: 1 if first == 1 else FOR_EVER
+            agreement.excuse(1, 1, lost=True)
+        crowd.away = set()
+        crowd.pass_time()
+        late = crowd.copies[THREE]
+        assert late.agreement.may_leave == 0
+        assert [trouble.agreed for trouble in late.troubles] == [NOT_EXECUTED]
+
+
+def test_a_copy_that_passes_an_agreed_command_by_is_wrong() -> None:
+    with Crowd() as crowd:
+        crowd.order(1)
+        crowd.execute()
+        crowd.pass_time()
+        for copy in crowd.copies.values():
+            copy.agreement.restart(0)
+            copy.give(NOT_EXECUTED)
+        crowd.pass_time()
+        assert [(copy.agreement.has_answer(1), len(copy.troubles)) for copy in crowd.copies.values()] == [(True, 1)] * 3

@@ -277,7 +277,7 @@ async def test_a_failure_of_what_may_have_succeeded_before_a_power_cut_is_named(
     majority.record(2, since, failure, majority.digest_of(failure), more=False)
     await until(lambda: majority.agreement.confirmed == 2)
     assert len(troubles) == rebuilds
-    assert majority.may_be_lost == f"command 1 (POST /) has status {status} now"
+    assert majority.may_be_lost.startswith(f"command 1 (POST /) has status {status} now, and may have succeeded just")
     assert majority.may_be_lost in doubts([{"name": "r1", "may_be_lost": majority.may_be_lost}])[0]
 
 
@@ -387,7 +387,7 @@ async def test_the_log_tells_what_a_replica_has_answered_that_is_not_heard(tmp_p
     reported, said = three.views[ONE].agreement.reported, answer(201)
     three.views[TWO].rulings.tell(Report(1, TWO, said, "differs", {}))
     await until(lambda: three.views[ONE].ahead.known == 2)
-    assert (reported(TWO, 1), reported(THREE, 1)) == (said, b"")
+    assert reported(1) == {TWO: said}
 
 
 def lose_answer(three: Three, me: ReplicaId) -> Majority:

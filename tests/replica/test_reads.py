@@ -61,7 +61,7 @@ class Copy:
         self.applier.on_progress = self.reads.release
         self.applier.on_applied = lambda _: self.reads.release()
         self.replies: list[Reply] = []
-        self.majority.agreement.on_agreed = self.reads.release
+        self.majority.on_agreed = self.reads.release
         self.applier.start()
 
     def take(

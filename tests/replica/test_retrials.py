@@ -172,6 +172,40 @@ async def test_copies_are_held_to_what_they_answer_after_a_command_was_undone(un
     assert (undone.troubles[ONE][0].why, undone.troubles[ONE][0].parts) == (IN_A_REPLAY, {})
 
 
+async def test_a_former_success_that_gets_503_after_a_drop_is_tried_again(undone: Three) -> None:
+    undone.views[ONE].believes_503 = True
+    execute_without_the_first(undone, ONE, 503)
+    assert [(trouble.at, trouble.transient) for trouble in undone.troubles[ONE]] == [(2, True)]
+
+
+@pytest.mark.parametrize("is_last", [False, True])
+async def test_a_failure_that_a_drop_has_brought_is_named_and_left_out_from_then_on(
+    undone: Three, *, is_last: bool
+) -> None:
+    """Else a replay in which it succeeds would differ at the note, and all copies would stay away."""
+    view = undone.views[ONE]
+    for me in (TWO, THREE) if is_last else (ONE,):
+        execute_without_the_first(undone, me, 500)
+    await until(lambda: not is_last or view.agreement.agreed == 3)
+    assert not view.may_be_lost, "one copy's word does not count"
+    for me in (ONE,) if is_last else (TWO, THREE):
+        execute_without_the_first(undone, me, 500)
+    await until(lambda: view.agreement.confirmed == 3)
+    assert "command 2 " in view.may_be_lost
+    view = undone.start(ONE, first_life=False)
+    execute_without_the_first(undone, ONE, 200)
+    assert [(trouble.at, trouble.blame) for trouble in undone.troubles[ONE]] == [(2, "request")]
+
+
+async def test_failures_of_a_retrial_that_failed_bind_nobody(undone: Three) -> None:
+    for me in (ONE, TWO, THREE):
+        execute_without_the_first(undone, me, 400 + me)
+    await until(lambda: all(view.rulings.halting for view in undone.views.values()))
+    execute_without_the_first(undone, ONE, 401)
+    await until(lambda: undone.views[ONE].agreement.confirmed == 3)
+    assert not undone.views[ONE].agreement.has_answer(2)
+
+
 async def test_what_followed_a_dropped_failure_stays_agreed(tmp_path: Path) -> None:
     """Each copy would take it back at its own moment, and some would learn the old answers anew from a peer."""
     three = Three(tmp_path, 2)

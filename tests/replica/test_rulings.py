@@ -147,7 +147,7 @@ async def test_a_copy_tries_what_one_peer_has_answered_though_another_has_report
     three.answer(ONE, 1)
     await until(lambda: two.admit(1) and three.views[THREE].agreement.answered_by_peer(1))
     two.failed(1, "ended")
-    await until(lambda: third.never_answers(TWO, 1))
+    await until(lambda: third.reported(1).get(TWO) == b"")
     if fails_late:
         third.failed(1, "ended")
     await until(lambda: third.admit(1))

@@ -25,6 +25,7 @@ from outlive import limits
 from outlive.errors import Misuse
 from outlive.replica.answers import UNKNOWN, AnswerDigest, WrongAnswer, to_request
 from outlive.replica.apply import OUTCOME_FORGOTTEN, Applied
+from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.majority import Trouble
 from outlive.replica.notes import Report, Resume, SetAside, Unrepeatable
 from outlive.replica.starter import StateMode
@@ -95,7 +96,7 @@ async def test_a_fatal_command_is_reported_also_if_the_service_tells_less_than_i
         await copy.has_snapshot(10)
         copy.ordering.trim(copy.ordering.base_at(10))
         copy.deliver(11, 12)
-        await until(lambda: copy.majority.rulings.never_answers(copy.me, 11))
+        await until(lambda: copy.majority.rulings.reported(11).get(copy.me) == b"")
         await until(lambda: copy.recovery.state == "replaying")
     finally:
         await copy.close()
@@ -224,6 +225,30 @@ async def test_a_contract_service_that_drops_a_call_is_not_taken_to_have_done_it
     await contract.ready(3)
     assert kept == [b"1", b"2", b"3"]
     assert contract.tiny.bodies() == (kept if stores_index else kept[1:]), "it begins anew only if it has to"
+    await contract.close()
+
+
+async def test_nor_is_one_that_the_heartbeat_ends_while_it_has_a_call() -> None:
+    contract = Copy("contract")
+    hear_of_an_answer(contract)
+    heartbeat = contract.recovery.heartbeat = Heartbeat(contract.tiny.address, "", lambda: False, lambda: 0.0)
+    index = [0]
+
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("GET /last-index"):
+            writer.write(http(b'{"index": %d}' % index[0]))
+            return
+        index[0] = int(request.fields["log-index"])
+        if request.body == b"2" and not contract.process.restarts:
+            heartbeat._missed = limits.SIGNS_MISSED_HUNG
+        else:
+            await echo(request, writer)
+
+    contract.tiny.answer, contract.process.forget = respond, lambda: index.__setitem__(0, 0)
+    contract.run()
+    contract.deliver(1, 2, 3)
+    await contract.ready(3)
+    assert contract.tiny.bodies() == [b"1", b"2", b"3"]
     await contract.close()
 
 

@@ -182,9 +182,7 @@ def doubts(rows: Sequence[Row]) -> list[str]:
         lines.append(f"the copies had parted when this run began: {differed} - {PARTED_HINT}")
     lines += dict.fromkeys(filter(None, (row.get("unchecked") for row in rows)))
     failing = dict.fromkeys(filter(None, (row.get("may_be_lost") for row in rows)))
-    lines += [
-        f"a write may be lost, if it had succeeded just before the replicas went down: {what}" for what in failing
-    ]
+    lines += [f"a write may be lost: {what}" for what in failing]
     failures = {row["name"]: (row.get("snapshots") or {}).get("why_failed") for row in rows}
     for why in dict.fromkeys(filter(None, failures.values())):
         where = ", ".join(name for name in failures if failures[name] == why)

@@ -23,8 +23,7 @@ These indices say how far things are. Always confirmed <= agreed <= ledger.last.
 `executed` is behind `agreed` in a replay, and ahead of it while the peers' answers are on their way.
 
     ledger.last   the last answer known here, this copy's own or an agreed one
-    agreed        up to here each command has a majority's answer, or is set aside; it goes back only where a replay
-                  after an operator's drop passes by another command that had failed
+    agreed        up to here each command has a majority's answer, or is set aside; it never goes back
     executed      the last command that this copy has answered since its service was started
     confirmed     this copy gave the agreed answers up to here: the earlier of the two, less if it differs
     may_leave     the same; where answers leave at once, `executed`, less if it differs. Reads go by this;
@@ -39,7 +38,6 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable
-from statistics import median_low
 
 import structlog
 
@@ -69,7 +67,7 @@ from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.notes import FOR_EVER, ReadLog
 from outlive.replica.omissions import Omissions
 from outlive.replica.outvoted import outvoted
-from outlive.replica.peers import CODEC, Answers, AskAnswers, Peer, PeerChannel, decoded, has_other_log
+from outlive.replica.peers import CODEC, Answers, AskAnswers, Peer, PeerChannel, Peers, decoded, has_other_log
 from outlive.types import Index, ReplicaId
 
 log = structlog.get_logger(room="replica")
@@ -96,10 +94,8 @@ class Agreement:
         self.on_agreed: Callable[[], None] = lambda: None
         self.on_wrong_answer: Callable[[WrongAnswer], None] = lambda difference: None
         self.on_split: Callable[[Index], None] = lambda index: None
-        self.never_answers: Callable[[ReplicaId, Index], bool] = lambda replica, index: False
-        """Whether a replica has committed itself not to answer a command that it has not answered yet."""
-        self.reported: Callable[[ReplicaId, Index], bytes] = lambda replica, index: b""
-        """Returns the answer to which a replica has committed itself in the log, if any."""
+        self.reported: Callable[[Index], dict[ReplicaId, bytes]] = lambda index: {}
+        """Returns the answers to which replicas have committed themselves in the log. An empty one means: never."""
         self.on_wrong_past: Callable[[Index], None] = lambda index: None
         """Is told of an answer that this copy gave and the majority did not, where no rebuild follows at once."""
         self.on_failed_elsewhere: Callable[[Index], None] = lambda index: None
@@ -129,14 +125,14 @@ class Agreement:
         self._differs_at: Index = 0
         """From this index on the service's answers do not count, and it is to be rebuilt; 0 if they all count."""
         self._retried: set[Index] = set()
-        self._peers: dict[ReplicaId, Peer] = {}
+        self._peers = Peers(me, self._loop.time)
         self._told: Index = 0
         """The last digest that all peers were told."""
         self._disputed: Index = 0
         """The last command to which copies told different answers, before any had a majority."""
         self._flushing: asyncio.Handle | None = None
         self._closed = False
-        self._began_at = self._asked_at = self._synced_at = self._disputed_at = self._loop.time()
+        self._asked_at = self._synced_at = self._disputed_at = self._loop.time()
         self._beat()
 
     # --- this copy ---------------------------------------------------------------------------------------------------
@@ -163,8 +159,7 @@ class Agreement:
     @property
     def median_ms(self) -> int:
         """The wall clock that most replicas would accept: one clock that is wrong, or steps, moves it by little."""
-        here, now = (peer for one, peer in self._peers.items() if self._is_here(one)), self._loop.time()
-        return median_low([self._now_ms(), *(peer.time_ms + round(1000 * (now - peer.heard_at)) for peer in here)])
+        return self._peers.median_ms(self._now_ms())
 
     def restart(self, index: Index) -> None:
         """The service stands at `index`, as a snapshot has it, and executes again what comes after."""
@@ -180,7 +175,7 @@ class Agreement:
         this copy      the ledger has                      what is done
         differs        anything                            nothing is told
         executed it    anything, but it is set aside       the copy is wrong
-        passed it by   an answer                           the ledger is cut there: it was set aside since
+        passed it by   an answer that is not agreed        the ledger is cut there: it was set aside since
         anything       nothing, or has forgotten it        the answer is kept and told
         anything       an answer                           the copy is wrong, unless the two match
         """
@@ -192,9 +187,8 @@ class Agreement:
         if digest != NOT_EXECUTED and self.next_set_aside(index) == index:
             self._found_wrong(WrongAnswer(index, digest, NOT_EXECUTED))  # it was at the service when that was decided
             return
-        if digest == NOT_EXECUTED and self.has_answer(index):
-            self.agreed = min(self.agreed, index - 1)  # what followed is answered anew
-            self._ledger.cut(index - 1)
+        if digest == NOT_EXECUTED and index > self.agreed and self.has_answer(index):
+            self._ledger.cut(index - 1)  # what followed is answered anew
         was_forgotten = index > self.agreed and self._ledger.get(index) == UNKNOWN
         if index > self._ledger.last or (was_forgotten and digest != UNKNOWN):
             self._ledger.put(index, digest)
@@ -274,8 +268,19 @@ class Agreement:
         first, last = max(first, self._ledger.first), min(last, self.agreed)
         if first <= last:
             self._ledger.put(first, excused(self._ledger.run(first, last), lost=lost))
-            if self.next_set_aside(first) == first and self.has_answer(first):  # an operator has dropped a failure
-                self._ledger.put(first, UNKNOWN)
+            if self.next_set_aside(first) == first:  # by an operator; a peer that has not read it yet hears it so
+                self._ledger.put(first, NOT_EXECUTED)
+
+    def is_given_up(self, index: Index) -> bool:
+        """Say whether a command may have succeeded, and an operator has let go of that answer."""
+        return (
+            index in self.excuses and self._ledger.first <= index <= self.agreed and self._ledger.get(index) == UNKNOWN
+        )
+
+    def keep_failure(self, index: Index, digest: bytes) -> None:
+        """Take a failure as the agreed answer in place of one that is given up: a retrial has confirmed it."""
+        if self.is_given_up(index):
+            self._ledger.put(index, excused(digest, lost=True))
 
     def left_out(self, index: Index) -> bytes:
         """Return the agreed digest of a command that a replay has to leave out; nothing if it is to be executed."""
@@ -356,7 +361,7 @@ class Agreement:
         peer.told = Ledger(peer.agreed + 1)
         electorate = self._ahead.electorate
         others = {replica for replica, one in self._peers.items() if one.has_other_log}
-        company = [voter for voter in electorate.voters if voter not in others and self._is_here(voter)]
+        company = [voter for voter in electorate.voters if voter not in others and self._peers.is_here(voter)]
         if len(company) < electorate.majority:
             what = f"most replicas have another log than this one, up to command {self._ledger.last}"
             if len(others & {*electorate.voters}) >= electorate.majority:  # else one who is away may have ours
@@ -370,9 +375,7 @@ class Agreement:
     def _ask(self, peer: ReplicaId) -> None:
         """Ask one who knows more for what follows here. What no peer can tell any more is taken as it is."""
         first = self.agreed + 1
-        here = (peer, *self._channel.peers())
-        # One that was not heard yet may know it; one that is no further than we are does not.
-        oldest = min(self._peers[one].oldest if one in self._peers else 0 for one in here if self._may_know(one, first))
+        oldest = self._peers.oldest_known((peer, *self._channel.peers()), first)
         if oldest <= first:
             self._asked_at = self._loop.time()
             self._channel.send((peer,), CODEC.encode(AskAnswers(first)))
@@ -381,9 +384,6 @@ class Agreement:
         self._skip(oldest - 1)
         if self.executed >= first:
             self._found_wrong(WrongAnswer(first, ours, UNKNOWN))
-
-    def _may_know(self, peer: ReplicaId, index: Index) -> bool:
-        return peer not in self._peers or self._peers[peer].agreed >= index
 
     def _tell(self, to: tuple[ReplicaId, ...], first: Index) -> Index:
         """Tell digests from `first` on, as many as a message holds; return the last."""
@@ -414,7 +414,7 @@ class Agreement:
         if self._closed:
             return
         near = self.agreed - limits.ANSWERS_REPEATED_MAX
-        behind = [peer.agreed for one, peer in self._peers.items() if self._is_here(one) and peer.agreed >= near]
+        behind = [peer.agreed for peer in self._peers.here() if peer.agreed >= near]
         self._told = self._tell(self._channel.peers(), min(behind, default=self.agreed) + 1)
         self._step()
 
@@ -426,11 +426,6 @@ class Agreement:
             self._synced_at = self._loop.time()
             self._ledger.mark(self.agreed)
             self._loop.run_in_executor(None, self._ledger.sync)
-
-    def _is_here(self, replica: ReplicaId) -> bool:
-        """Say whether a replica was heard lately, or may be yet since this one has just begun to listen."""
-        heard_at = self._peers[replica].heard_at if replica in self._peers else self._began_at
-        return replica == self._me or self._loop.time() - heard_at < limits.SNAPSHOT_HEARD_SECONDS
 
     # --- what is agreed ----------------------------------------------------------------------------------------------
 
@@ -445,7 +440,10 @@ class Agreement:
             self.on_agreed()
 
     def _next_agreed(self) -> bytes:
-        """Return agreed digests that follow what is agreed so far."""
+        """Return agreed digests that follow what is agreed so far: by the log, by a peer's word, or by a count.
+
+        `_skip` is the only other way for `agreed` to grow: at a snapshot, and where no peer can tell any more.
+        """
         first = self.agreed + 1
         end = self.next_set_aside(first)
         if end == first <= self._ahead.known:
@@ -482,11 +480,12 @@ class Agreement:
         Say that 1 and 2 answered X, and 3 answered Y. Then 1 told its client, died unheard, and was replaced by 4. If
         3 and 4 agreed on Y, the client's answer would change. Nobody can tell what 1 said, so an operator decides.
         """
-        heard = {self._me, *filter(self._is_here, self._peers)}
+        heard = {self._me, *filter(self._peers.is_here, self._peers)}
         away = {*self._ahead.electorate.voters} - heard
+        reported = self.reported(index)
         for electorate in self._ahead.electorates_since(index):
-            voters = [voter for voter in electorate.voters if not self.never_answers(voter, index)]
-            told = {voter: self._told_by(voter, index, index) or self.reported(voter, index) for voter in voters}
+            voters = [voter for voter in electorate.voters if reported.get(voter) != b""]
+            told = {voter: self._told_by(voter, index, index) or reported.get(voter, b"") for voter in voters}
             may_yet_tell = any(not told[voter] for voter in away & told.keys())
             if may_have_other_majority(told.values(), digest, electorate.majority, may_yet_tell=may_yet_tell):
                 return True
@@ -519,8 +518,8 @@ class Agreement:
         if self._disputed != index:
             self._disputed, self._disputed_at = index, self._loop.time()
         waits = self._loop.time() - self._disputed_at < limits.SNAPSHOT_HEARD_SECONDS
-        silent = [voter for voter, digests in told.items() if waits and not digests and self._is_here(voter)]
-        due = sum(not self.never_answers(voter, index) for voter in silent)
+        silent = [voter for voter, digests in told.items() if waits and not digests and self._peers.is_here(voter)]
+        due = sum(self.reported(index).get(voter) != b"" for voter in silent)
         return max(counts.values()) + joining + due < majority
 
     def _adopt(self, digests: bytes) -> None:

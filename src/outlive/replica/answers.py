@@ -15,10 +15,23 @@ error all but the status. A digest may tell less than that. Then it agrees with 
     no request           `AnswerDigest`     a note; for a request, `to_request` adds it
     no fields            `without_fields`   copies that ignore different fields
     only a status        `excused`          an answer that nobody can give again
-    nothing: UNKNOWN     `excused`, a crash
+    nothing: UNKNOWN     see below
 
 So `matching_count` compares digests, and `==` is only a shortcut. Whoever hashes them needs one form at all copies: the
 applier gives histories and retrials the digest of its own answer, never the ledger's.
+
+UNKNOWN says that there is no answer to hold a copy to. It matches every digest, so each source needs a guard:
+
+    it stands for                              made by                   what keeps a difference from hiding
+    an answer that a `contract` service gave   `Applier.assume_applied`  the copy goes with one peer's answer, once
+    to an earlier sidecar                                                (`Agreement._join`); it is wrong if the command
+                                                                         is set aside (`count_until_set_aside`)
+    the same, at most copies                   `told_by_majority`        a copy that fails there is rebuilt once
+                                                                         (`Agreement._has_to_retry`)
+    a retrial from before this copy's log      `Majority.heed`           `Agreement._join` again
+    a success that an operator gave up         `excused`                 all copies answer anew (`retrials`)
+    an index outside the ledger                `Ledger.get`              a copy that has executed it uncompared is
+                                                                         rebuilt (`Agreement._ask`)
 """
 
 from __future__ import annotations
@@ -41,8 +54,7 @@ _NO_FIELDS = bytes(2 + _FIELDS_BYTES)
 """Tells nothing of the request either."""
 
 UNKNOWN = bytes(DIGEST_BYTES)
-"""No answer to hold a copy to, so it agrees with every one. It was lost in a crash, lies outside the ledger, or an
-operator has excused it. It is also the answer to a retrial that began before this copy's log."""
+"""No answer to hold a copy to, so it agrees with every one."""
 
 NOT_EXECUTED = b"\0\1" + bytes(14)
 """The command was not executed: it is a note, a repetition, or set aside. What a copy answered to it does not hold.

@@ -10,6 +10,13 @@ taken; it goes on at `resume`.
 It never decides what a failed call means. It stops there, keeps the command, and asks `on_call_failed`; the recovery
 then either records a refusal as the command's outcome or rebuilds the service and starts over. Commands that were set
 aside are passed over (`rulings`), and each answer is told to the peers (`agreement`).
+
+When the service ends, and when another has started:
+
+    `stop`             a `contract` service has ended     the calls under way are given up; all else is kept
+    `lose`             any other has ended                the same, and `applied` is 0
+    `load`, `forget`   one holds a snapshot, or nothing   all is set anew, in `Majority` too
+    `assume_applied`   a `contract` one is further        the applier moves there without a call
 """
 
 from __future__ import annotations

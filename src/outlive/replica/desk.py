@@ -236,7 +236,7 @@ class AnswerDesk:
         self._submitted = self._proposed = self._replayed = 0
         applier.on_applied = self._on_applied
         applier.on_progress = reads.release
-        self._agreement.on_agreed = self._on_agreed
+        self._majority.on_agreed = self._on_agreed
         self._sweep()
 
     # --- calls -------------------------------------------------------------------------------------------------------

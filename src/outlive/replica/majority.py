@@ -131,12 +131,16 @@ class Majority:
         options: MajorityOptions,
     ) -> None:
         self.on_rebuild: Callable[[Trouble], None] = lambda trouble: None
+        self.on_agreed: Callable[[], None] = lambda: None
+        """Told that more may leave."""
         self.on_drop_unproven: Callable[[Index, Index], None] = lambda first, last: None
         """Told which commands all copies execute anew. Earlier snapshots are in doubt too, unless they are proven."""
         self.last_sent: Callable[[], Index] = lambda: self.agreement.executed
         """Returns the last command that the service may have seen."""
         self._maybe_lost: deque[tuple[Index, str]] = deque(maxlen=limits.LETTERS_MAX)
         """Requests that failed in a replay, while no ledger told what they were answered before."""
+        self._new_failures: deque[tuple[Index, bytes]] = deque()
+        """Of a retrial that is not compared yet: where this copy has failed, and the answer before is given up."""
         self._me = me
         self._began_ms = now_ms()
         self.digest_of = AnswerDigest(options.noise, options.places)
@@ -169,12 +173,12 @@ class Majority:
         """The same, until this copy is ready: it got the longest pause. The next start may load again."""
         if ledger.dropped_failure:
             self.wrong.set(ledger.dropped_failure)
+        self.agreement.on_agreed = self._on_agreed
         self.agreement.on_wrong_answer = self._on_wrong_answer
         self.agreement.on_split = self._on_split
         self.agreement.on_wrong_past = self.wrong.set
         self.agreement.on_failed_elsewhere = self._on_failed_elsewhere
         self.agreement.next_set_aside = self.rulings.next_set_aside
-        self.agreement.never_answers = self.rulings.never_answers
         self.agreement.reported = self.rulings.reported
         self.rulings.on_ruled = self._on_ruled
         self.rulings.on_retrial = self._on_retrial
@@ -183,6 +187,7 @@ class Majority:
     def restart(self, point: Slot, index: Index, membership: Membership, sessions: SessionTable) -> None:
         """The service holds what was ordered up to `point`, and goes on from there."""
         self._open.clear()
+        self._new_failures.clear()
         for retrial in self.rulings.retrials.values():
             if retrial.at <= self.agreement.confirmed:
                 retrial.agree()
@@ -225,18 +230,46 @@ class Majority:
         in_doubt = surely_failed(answer) and self._may_have_succeeded(index, command)
         if outcome.status >= 500 and self._may_be_loading(index, answer, in_doubt=in_doubt):
             self.agreement.withhold(index)
-            why = f"{outcome.status} soon after the start"
+            when = "where it had succeeded" if self.agreement.is_given_up(index) else "soon after the start"
+            why = f"{outcome.status} {when}"
             self.on_rebuild(Trouble(index, why, transient=True, status=outcome.status))
             return
-        if in_doubt and not self.agreement.differs:
-            what = f"command {index} ({request_line(command.head)}) has status {outcome.status} now"
-            self._maybe_lost.append((index, what))
-            log.warning("a request that fails now may have succeeded before", what=what)
+        if in_doubt:
+            self._name_failure(index, command, outcome, "just before the replicas went down")
+        elif surely_failed(answer) and self.agreement.is_given_up(index) and self._compared_at(index) > index:
+            self._name_failure(index, command, outcome, "before a dead letter was dropped")
+            self._new_failures.append((index, answer))
         self.agreement.record(index, answer, more=more)
+        self._keep_new_failures()
         if index == self._marked_at == self.wrong.at and answer != UNKNOWN and not self.agreement.differs:
             self.mark_sound_until(index)  # no later command is at the service: `contract` allows no pipeline
         if self.agreement.in_contract_state and surely_failed(answer) and index > self.agreement.agreed:
             self._secure_failure(index)
+
+    def _name_failure(self, index: Index, command: Command, outcome: Outcome, when: str) -> None:
+        if not self.agreement.differs:
+            what = f"command {index} ({request_line(command.head)}) has status {outcome.status} now"
+            what += f", and may have succeeded {when}"
+            self._maybe_lost.append((index, what))
+            log.warning("a request that fails now may have succeeded before", what=what)
+
+    def _on_agreed(self) -> None:
+        self._keep_new_failures()
+        self.on_agreed()
+
+    def _keep_new_failures(self) -> None:
+        """Hold later replays to the failures of a retrial, once a majority has confirmed that.
+
+        A failure may be of the moment. A replay in which it passes has to leave the command out (`omissions`), or it
+        would differ at the note, and no copy could start again.
+        """
+        failures, agreement = self._new_failures, self.agreement
+        while failures and (at := self._compared_at(failures[0][0])) <= agreement.confirmed:
+            failure, retrial = failures.popleft(), self.rulings.retrials.get(at)
+            if retrial is not None and retrial.outcome is not None and agreement.has_answer(at):
+                agreement.keep_failure(*failure)
+            if not failures:
+                agreement.secure()
 
     def _secure_failure(self, index: Index) -> None:
         """Have the disk know of a failure before a service that keeps its own state gets the next command.
@@ -252,17 +285,21 @@ class Majority:
         An answer in a retrial is compared only as a part of the note at its end, which may lie in the next retrial. If
         copies differ there, the note is set aside, and writes are refused: no majority stands behind those answers.
         """
-        compared_at, rulings = index, self.rulings
-        for retrial in rulings.retrials.values():
-            if retrial.first <= compared_at < retrial.at:
-                compared_at = retrial.at
+        compared_at, rulings = self._compared_at(index), self.rulings
         # The refusal of what is set aside is the same at all copies.
         has_failed = compared_at > index and rulings.halting and rulings.of(compared_at) and not rulings.of(index)
         return compared_at <= self.agreement.may_leave and not has_failed
 
+    def _compared_at(self, index: Index) -> Index:
+        """Return the note that ends the retrials in which a command lies; its own index if there is none."""
+        for retrial in self.rulings.retrials.values():
+            if retrial.first <= index < retrial.at:
+                index = retrial.at
+        return index
+
     @property
     def may_be_lost(self) -> str:
-        """Name the last request that most copies fail now, and that may have succeeded before they forgot about it."""
+        """Name the last request that most copies fail now, and that may have succeeded before."""
         return next((what for index, what in reversed(self._maybe_lost) if self.agreement.is_agreed_failure(index)), "")
 
     def _may_have_succeeded(self, index: Index, command: Command) -> bool:
@@ -281,8 +318,14 @@ class Majority:
             the ledger has a 503 for the command              the agreement
             503: it has served a command, or is not young     `serves`, `_stood_at`; not if the answer may be forgotten
             another 5xx: it is not young, or not `in_doubt`   that is, no earlier life may have had success with it
+
+        A 503 for a success that a drop has given up gets all its tries in any case, or that write would be lost too.
         """
-        if self.believes_503 or self.had_time_to_load or self.agreement.said_503(index):
+        if self.had_time_to_load or self.agreement.said_503(index):
+            return False
+        if answer == SAID_503 and self.agreement.is_given_up(index):
+            return True
+        if self.believes_503:
             return False
         is_young = self._loop.time() - self._stood_at < limits.WARM_UP_SECONDS
         if answer != SAID_503:
@@ -377,7 +420,7 @@ class Majority:
             self.last_set_aside = letter(index, answered.command, ruling.cause, ruling.differing)
         agreement = self.agreement
         # An earlier life got as far as `recalled`. The log is being read, so the ruling stands at `known`.
-        # The ledger alone won't do: it forgets an answer that was excused.
+        # The ledger alone won't do: a drop takes the answer out of it.
         passed_before_the_ruling = index <= self.recalled.until < self.ahead.known
         if agreement.in_contract_state and (passed_before_the_ruling or agreement.has_answer(index)):
             self.wrong.set(index)  # an earlier life may have executed it, and such a service has kept that

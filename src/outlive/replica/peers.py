@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from statistics import median_low
 from typing import Protocol
 
 import msgspec
@@ -103,6 +105,34 @@ class Peer:
         own = self.told.run(first, last)
         count = len(own) // DIGEST_BYTES
         return UNKNOWN in own and count_until_set_aside(own, agreed.run(first, last), count) < count
+
+
+class Peers(dict[ReplicaId, Peer]):
+    """The peers that replica `me` has heard. `clock` is monotonic."""
+
+    def __init__(self, me: ReplicaId, clock: Callable[[], float]) -> None:
+        self._me = me
+        self._clock = clock
+        self._began_at = clock()
+
+    def is_here(self, replica: ReplicaId) -> bool:
+        """Say whether a replica was heard lately, or may be yet since this one has just begun to listen."""
+        heard_at = self[replica].heard_at if replica in self else self._began_at
+        return replica == self._me or self._clock() - heard_at < limits.SNAPSHOT_HEARD_SECONDS
+
+    def here(self) -> list[Peer]:
+        """Return those that were heard lately."""
+        return [peer for replica, peer in self.items() if self.is_here(replica)]
+
+    def median_ms(self, own_ms: int) -> int:
+        """Return the median of all wall clocks."""
+        now = self._clock()
+        return median_low([own_ms, *(peer.time_ms + round(1000 * (now - peer.heard_at)) for peer in self.here())])
+
+    def oldest_known(self, replicas: tuple[ReplicaId, ...], index: Index) -> Index:
+        """Return the first index that one of these can tell, of those who have `index`; 0 if one was not heard."""
+        heard = (self.get(replica) for replica in replicas)
+        return min(0 if peer is None else peer.oldest for peer in heard if peer is None or peer.agreed >= index)
 
 
 def has_other_log(message: Answers, ours: Ledger, agreed: Index, known: Peer | None) -> bool:

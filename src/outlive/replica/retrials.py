@@ -14,6 +14,8 @@ Say that 8 and 9 wait behind an undecided 7, which an operator drops by a note a
     the note at 10  is answered with a digest of 7 to 9 (`Majority.heed`), and compared like any command
     `desk`          holds the answers to 8 and 9 until then (`Majority.may_answer`); `checkpoints` takes no snapshot
 
+A former success that fails now is on record as a failure once 10 is agreed (`Majority._keep_new_failures`).
+
 If no majority gives one answer at 10, that note is set aside, and writes are refused. The answers to 8 and 9 stay held.
 The next drop, at 11, begins a retrial of 7 to 10.
 

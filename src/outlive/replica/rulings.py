@@ -19,13 +19,20 @@ tried again alone, by the leader's copy, while the others stand before them. If 
 joins in every few seconds. Once one has reported a suspect, the others do so untried, unless a peer has
 answered it.
 
-Until a command is agreed or set aside, it goes through these at one copy:
+What moves a command at one copy:
 
-    `_suspects`        it failed here
-    `_held`            the copy stands before it, for a rest and for its turn
-    `_trying`          it is at the service alone
-    `_mine`            it is reported: it failed again, needed no trial, or the answers to it are split
-    `_cannot_report`   the same, but an earlier life of this copy may have answered it
+    it is        and                                       so it becomes    kept in
+    anything     the service fails at it (`failed`)        a suspect        `_suspects`
+    a suspect    the rebuilt copy comes to it (`admit`)    held             `_held`
+    held         the copy has rested, and it is its turn   on trial         `_trying`
+    on trial     the service fails again                   reported         `_mine`
+    a suspect    it needs no trial (`_needs_no_trial`)     reported         `_mine`
+    answered     no answer can have a majority (`report`)  reported         `_mine`
+    reported     enough reports are ordered (`_judge`)     set aside        `_single`, or `halts` if answers differ
+    anything     it is agreed (`_sweep`)                   done with
+
+Where an earlier life of this copy may have answered it, it goes to `_cannot_report` in place of `_mine`. If nothing
+moves it for long, it is `undecided`.
 
 When the copies' answers differ, everything after the command is set aside as well, until an operator resumes: what a
 service does by chance can't be kept the same.
@@ -218,15 +225,9 @@ class Rulings:
         """Say whether the note at index `at` is one by which an operator sets a command aside."""
         return at in self._set_aside_notes
 
-    def never_answers(self, replica: ReplicaId, index: Index) -> bool:
-        """Say whether a replica has reported that it never answered a command, and won't."""
-        report = self._reports.get(index, {}).get(replica)
-        return report is not None and not report.answer
-
-    def reported(self, replica: ReplicaId, index: Index) -> bytes:
-        """Return the answer that a replica has reported for a command; nothing if it has reported none."""
-        report = self._reports.get(index, {}).get(replica)
-        return b"" if report is None else report.answer
+    def reported(self, index: Index) -> dict[ReplicaId, bytes]:
+        """Return the answers that replicas have reported for a command. An empty one means: never, and it won't."""
+        return {replica: report.answer for replica, report in self._reports.get(index, {}).items()}
 
     def admit(self, index: Index) -> bool:
         """Let this copy execute a command, or have it wait until `on_news`. A suspect that is let in is on trial."""
@@ -287,8 +288,7 @@ class Rulings:
 
         Never if a peer has answered it. Then it can be executed, and this copy's answer may make the majority.
         """
-        reported = any(not report.answer for report in self._reports.get(index, {}).values())
-        return (hung or reported) and not self._agreement.answered_by_peer(index)
+        return (hung or b"" in self.reported(index).values()) and not self._agreement.answered_by_peer(index)
 
     def report(self, index: Index, cause: Cause, parts: dict[str, bytes] | None = None) -> None:
         """Commit this replica about a command that is not agreed, if it knows how it answered that.
@@ -392,8 +392,8 @@ class Rulings:
     def _set_aside_by_operator(self, at: Index, note: SetAside) -> None:
         """Set a command aside by an operator's word. What followed may rest on it, so that is answered anew.
 
-        Say that 7 is dropped by a note at 20. All of 7 to 19 are excused as lost, which erases 7 and the successes from
-        the ledger. Later failures stay: their clients may have sent them again. The note's retrial compares the copies.
+        Say that 7 is dropped by a note at 20. The ledger has 7 as not executed from then on, and forgets the successes
+        up to 19. Failures stay: their clients may have sent them again. The note's retrial compares the copies.
         """
         index = note.index
         if note.has_retrial:

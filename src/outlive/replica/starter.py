@@ -141,7 +141,7 @@ class Starter:
         known = max(self._applier.applied, self._majority.recalled.until)
         is_behind = snapshot is not None and self._applier.point < snapshot.slot  # not by index: a slot may be empty
         if is_behind or self._applier.applied > last or self._majority.agreement.differs:
-            await self._remember(snapshot)
+            await self._remember(snapshot)  # what `Applier.stop` has kept does not fit this service
         else:  # the applier stands where it stood, but a 503 that got no answer has to be decided on
             self._majority.agreement.omissions.restart(self.began_with)
         self._choosing = False
