@@ -201,7 +201,16 @@ class Recovery:
         return "the log speaks against its state" if self._majority.agreement.differs else ""
 
     async def _replay_and_serve(self, began_at: float) -> None:
-        """Return once the service has to be rebuilt."""
+        """Return once the service has to be rebuilt.
+
+        it is over when   a command at the service      an inquest   a `contract` service's index
+        `differing`       is sent again                 no           counts only before the difference
+        `overtaken`       is sent again, if not held    no           counts
+        `failing`         see `_unbearable_failure`     if it ended  is distrusted if it lives
+        `hanging`         is sent again                 no           is distrusted
+        `catching_up`     there is none                 is over      (never in that state)
+        `dying`           is a suspect, unless agreed   may begin    counts
+        """
         while not self._troubles.empty():
             self._troubles.get_nowait()  # it was about the service that is gone
         if self.heartbeat is not None:
@@ -229,7 +238,8 @@ class Recovery:
             elif failing.done():
                 why = failing.result()
             elif hanging.done():
-                why = "it gives no sign of life"
+                why = "it gives no sign of life"  # since before any command that it has, so that is no suspect
+                self._distrust_index()
                 self.on_service_failed()
             elif catching_up.done():
                 why = catching_up.result()
