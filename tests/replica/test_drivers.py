@@ -81,6 +81,17 @@ async def test_a_state_goes_back_as_what_it_came(service: TinyService) -> None:
     assert service.got[-1].fields["content-type"] == "application/json"
 
 
+@pytest.mark.parametrize(("state", "media_type"), [(b"{}", "application/json"), (b"\0", "application/octet-stream")])
+async def test_the_type_of_an_error_page_is_not_taken(service: TinyService, state: bytes, media_type: str) -> None:
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        is_get = request.line.startswith("GET")
+        writer.write(b"HTTP/1.1 404 \r\nContent-Type: text/html\r\nContent-Length: 0\r\n\r\n" if is_get else http(b""))
+
+    service.answer = respond
+    await asyncio.to_thread(restore, HttpDriver(service.address, "/", "/"), state)
+    assert (service.got[-1].fields["content-type"], service.got[-1].body) == (media_type, state)
+
+
 async def test_an_answer_in_chunks_is_taken(service: TinyService) -> None:
     service.answer = raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n")
     assert await asyncio.to_thread(captured, HttpDriver(service.address, "/", "/")) == b"abcde"

@@ -17,6 +17,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import http.client
+import itertools
 import os
 import select
 import shutil
@@ -127,21 +128,23 @@ class HttpDriver:
 
     def restore(self, size: int, pieces: Iterator[bytes]) -> None:
         """Send the state to the service."""
-        fields = {"Content-Length": str(size), "Content-Type": self._media_type()}
+        first = next(pieces, b"")
+        guess = "application/json" if first.startswith((b"{", b"[")) else "application/octet-stream"
+        fields = {"Content-Length": str(size), "Content-Type": self._media_type() or guess}
         with self._exchange("PUT", self._put) as connection:
-            connection.request("PUT", self._put, Deadline().watch(pieces), fields)
+            connection.request("PUT", self._put, Deadline().watch(itertools.chain((first,), pieces)), fields)
             response = connection.getresponse()
             response.read()
             if response.status // 100 != 2:
                 raise Misbehaviour(f"PUT {self._put} is answered with {response.status}")
 
     def _media_type(self) -> str:
-        """Return the type that the service gives its state: many frameworks read no body of another one."""
+        """Return the type that the service gives its state, if it has one: many frameworks read no body of another."""
         with self._exchange("GET", self._get) as connection:
             connection.request("GET", self._get)
             response = connection.getresponse()
             response.read()  # little: the service has only just been started
-            return response.getheader("Content-Type", "application/octet-stream")
+            return response.getheader("Content-Type", "") if response.status == http.HTTPStatus.OK else ""
 
     @contextlib.contextmanager
     def _exchange(self, method: str, path: str) -> Iterator[http.client.HTTPConnection]:
