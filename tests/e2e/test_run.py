@@ -81,6 +81,7 @@ def test_kill_pause_and_resume_from_the_command_line(counter: Cluster) -> None:
     for arguments in (("kill", "r3", "--app"), ("pause", "r2"), ("resume", "r2"), ("kill", "r1", "--sidecar")):
         done = outlive(*arguments, *where)
         assert done.returncode == 0, done.stderr
+        assert ("clients that land there wait" in done.stderr) == (arguments[0] == "pause")
     assert "a paused replica leads no longer" in outlive("resume", "leader", *where).stderr
     counter.settled()
     after = counter.replica("r3")

@@ -60,8 +60,12 @@ def test_a_durable_cluster_keeps_its_name_and_refuses_another_shape(tmp_path: Pa
     name = directory.cluster(3, "sync", "paxos")
     assert directory.cluster(3, "sync", "paxos") == name
     assert directory.replica_names() == ["r1", "r2", "r3"]
-    for replicas, storage, consensus in ((5, "sync", "paxos"), (3, "memory", "paxos"), (3, "sync", "raft")):
-        with pytest.raises(IdentityRefused, match="made for 3 replicas with storage sync and consensus paxos"):
+    for replicas, storage, consensus, what in (
+        (5, "sync", "paxos", "3 replicas, not 5"),
+        (3, "memory", "paxos", "storage sync, not memory"),
+        (3, "sync", "raft", "consensus paxos, not raft"),
+    ):
+        with pytest.raises(IdentityRefused, match=f"made for {what} - "):
             directory.cluster(replicas, storage, consensus)
 
 

@@ -274,6 +274,7 @@ def kill(
 def pause(replica: Replica, data_dir: DataDir = None) -> None:
     """Freeze a replica's processes with SIGSTOP."""
     act(data_dir, replica, "pause")
+    print("it keeps its listeners: clients that land there wait until `outlive resume`", file=sys.stderr)
 
 
 @app.command()

@@ -143,7 +143,7 @@ class RunDirectory:
             lock.close()
             raise IdentityRefused(
                 f"a run is going on there, pid {holder or 'unknown'} - {self.path}",
-                "end it with `outlive stop` or give another --data-dir",
+                "end it with `outlive stop`; a second cluster needs another --data-dir",
             ) from error
         lock.truncate(0)
         lock.write(str(os.getpid()).encode())
@@ -163,16 +163,14 @@ class RunDirectory:
             numbers = list(range(1, replicas + 1))
             known = ClusterInfo(f"o-{uuid.uuid4().hex[:12]}", storage, consensus, numbers, numbers)
             self.remember(known)
-        elif (storage, consensus) != (known.storage, known.consensus) or replicas not in (
-            len(known.founders),
-            len(known.members),
-        ):
-            raise IdentityRefused(
-                f"made for {len(known.members)} replicas with storage {known.storage} and consensus {known.consensus}"
-                f" - {self.path}",
-                f"use --replicas {len(known.members)} --storage {known.storage} --consensus {known.consensus},"
-                " change its members with `outlive members` while it runs, or give another --data-dir",
-            )
+        if replicas not in (len(known.founders), len(known.members)):
+            count = len(known.members)
+            hint = f"use --replicas {count}, and change its members with `outlive members` while it runs"
+            raise IdentityRefused(f"made for {count} replicas, not {replicas} - {self.path}", hint)
+        for name, old, new in (("storage", known.storage, storage), ("consensus", known.consensus, consensus)):
+            if old != new:
+                hint = f"use --{name} {old}, or give another --data-dir"
+                raise IdentityRefused(f"made for {name} {old}, not {new} - {self.path}", hint)
         return known
 
     def refuse_other_driver(self, cluster: ClusterInfo, driver: str, *, drops_log: bool = False) -> None:

@@ -257,7 +257,10 @@ class ChildService:
         return self.is_dying()
 
     async def _reacts(self) -> bool:
-        """A listening socket that is closed resets whoever waits there, which looks like a reaction."""
+        """A 503 at the ready path is no reaction here, for that is how many services begin their exit.
+
+        A listening socket that is closed resets whoever waits there, which looks like one.
+        """
         lacking = await lack(self._host, self._port, self._ready, must_react=True)
         return not lacking and await listens(self._host, self._port) is not False
 
@@ -451,7 +454,8 @@ class ChildService:
         if code is not None:
             how = f"was ended by {signal_name(-code)}" if code < 0 else f"ended with exit code {code}"
             quiet_end = "keep it in the foreground, as in a container, and have it listen on the port in PORT"
-            return f"it {how}", "its last lines may say why" if code else quiet_end
+            crash = "its last lines may say why; if a port is in use, have it read PORT"
+            return f"it {how}", crash if code else quiet_end
         if elsewhere:
             why = f"it listens at {elsewhere}, not at {join_address(self._host, self._port)}"
             return why, TELL_PORT
