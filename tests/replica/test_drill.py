@@ -232,6 +232,19 @@ async def test_a_drill_that_ends_badly_is_told_once_and_keeps_the_log(alone: Clu
     await until(lambda: alone.begins()[0] > 0)
 
 
+async def test_a_drill_that_had_to_go_back_to_an_old_snapshot_is_not_repeated_at_once(cluster: Cluster) -> None:
+    one = cluster.members[1]
+    for member in cluster.members:
+        member.drill._ready = lambda: False
+    one.drill._is_our_turn = lambda missed: True  # type: ignore[method-assign]
+    await cluster.goes_on(2 * DISTANCE)
+    one.copy.store.doubt(one.copy.store.held[0])
+    one.drill._taken *= limits.DRILL_CHECKPOINTS  # as if more had been taken, and doubted
+    one.report, one.drill._ready = DrillReport("failed", "it lacks a field"), lambda: True
+    await until(lambda: one.drill.ended_badly)
+    assert not one.drill._due()
+
+
 async def test_a_full_disk_is_not_blamed_on_the_service(alone: Cluster) -> None:
     alone.members[0].report = DrillReport("failed", "[Errno 28] No space left on device")
     with capture_logs() as logs:

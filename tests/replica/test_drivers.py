@@ -92,6 +92,15 @@ async def test_the_type_of_an_error_page_is_not_taken(service: TinyService, stat
     assert (service.got[-1].fields["content-type"], service.got[-1].body) == (media_type, state)
 
 
+async def test_an_empty_service_may_hang_up_when_it_is_asked_for_its_state(service: TinyService) -> None:
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        await (hang_up if request.line.startswith("GET") else raw(http(b"")))(request, writer)
+
+    service.answer = respond
+    await asyncio.to_thread(restore, HttpDriver(service.address, "/", "/"), b"{}")
+    assert service.got[-1].body == b"{}"
+
+
 async def test_an_answer_in_chunks_is_taken(service: TinyService) -> None:
     service.answer = raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n")
     assert await asyncio.to_thread(captured, HttpDriver(service.address, "/", "/")) == b"abcde"

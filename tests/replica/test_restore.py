@@ -139,7 +139,7 @@ async def test_a_snapshot_found_to_be_no_good_is_left_by_whoever_has_begun_with_
         copy.applier.start = start  # type: ignore[method-assign]
         start()
         copy.store.drop(1, 15)
-        copy.recovery.distrust(1, 15)
+        copy.recovery.give_up_start(1, 15)
 
     copy.applier.start = learn  # type: ignore[method-assign]
     await copy.process.kill()

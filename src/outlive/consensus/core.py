@@ -169,7 +169,7 @@ class ChangeAnswered(NamedTuple):
 
 
 class SnapshotNeeded(NamedTuple):
-    """No peer's log goes back to the end of our prefix any more: it takes a snapshot of `slot` or later to go on."""
+    """A peer's log starts after our prefix. Unless another's does, it takes a snapshot of `slot` or later."""
 
     slot: Slot
 

@@ -172,13 +172,13 @@ class Drill:
         ]
         return not able or random.Random(f"{self._store.proven} {missed}").choice(able) == self._me
 
-    async def _pair(self) -> tuple[Snapshot, Snapshot, ReplicaId]:
-        """Return this replica's last snapshot, one of a later slot (maybe of the same index), and whose that is.
+    async def _pair(self, last: Slot) -> tuple[Snapshot, Snapshot, ReplicaId]:
+        """Return the snapshot to begin with, one of a later slot (maybe of the same index), and whose that is.
 
+        The first is this replica's of slot `last`. If that is gone or doubted, it is the nearest that is held.
         Only the sole voter may take its own next one. Every log is cut at what has passed, so a fault of this copy
         would become that of all.
         """
-        last = self._taken[-1]
         while True:
             if held := self._store.held:
                 start = next((snapshot for snapshot in held if snapshot.slot <= last), held[-1])  # or the oldest
@@ -195,8 +195,8 @@ class Drill:
 
     async def _carry_out(self) -> None:
         """Raises Misuse or OSError if nothing can be concluded."""
-        drops = self._store.drops
-        start, end, taken_by = await self._pair()
+        drops, last = self._store.drops, self._taken[-1]
+        start, end, taken_by = await self._pair(last)
         try:
             await self._lay_out(start, end)
             if not await self._copy_log(start.slot, self._ordering.status().point):
@@ -212,6 +212,7 @@ class Drill:
             raise Misuse(
                 "it found a difference, but a peer's snapshot is of another version", "have all replicas run the same"
             )
+        self._tried = max(start.slot, last)  # after an older `start`, the same drill would be due again at once
         self._judge(self.review(report, end), start, end, taken_by)
 
     async def _lay_out(self, start: Snapshot, end: Snapshot) -> None:
@@ -237,7 +238,7 @@ class Drill:
         return True
 
     def _judge(self, report: DrillReport, start: Snapshot, end: Snapshot, taken_by: ReplicaId) -> None:
-        before, self._tried = self._statistics.result, start.slot
+        before = self._statistics.result
         parted = report.difference if report.result == "parted" else None
         why = report.why if parted is None else f"{parted}; the likely cause: {parted.cause}"
         if parted is not None and taken_by != self._me:

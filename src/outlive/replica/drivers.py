@@ -140,11 +140,14 @@ class HttpDriver:
 
     def _media_type(self) -> str:
         """Return the type that the service gives its state, if it has one: many frameworks read no body of another."""
-        with self._exchange("GET", self._get) as connection:
-            connection.request("GET", self._get)
-            response = connection.getresponse()
-            response.read()  # little: the service has only just been started
-            return response.getheader("Content-Type", "") if response.status == http.HTTPStatus.OK else ""
+        try:
+            with self._exchange("GET", self._get) as connection:
+                connection.request("GET", self._get)
+                response = connection.getresponse()
+                response.read()  # little: the service has only just been started
+        except Misbehaviour:  # an empty service may fail at that; if it is broken, the PUT will tell
+            return ""
+        return response.getheader("Content-Type", "") if response.status == http.HTTPStatus.OK else ""
 
     @contextlib.contextmanager
     def _exchange(self, method: str, path: str) -> Iterator[http.client.HTTPConnection]:

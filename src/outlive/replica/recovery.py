@@ -138,7 +138,7 @@ class Recovery:
         unanswered = max(0, self._majority.agreement.agreed - self._applier.applied)
         return unanswered + max(0, order.point_known - order.point)
 
-    def distrust(self, first: Index, last: Index) -> None:
+    def give_up_start(self, first: Index, last: Index) -> None:
         """Start over if this copy is only coming back, with a snapshot from `first` to `last`: it is no good."""
         if first <= self.starter.began_with <= last and self._state != "ready":
             self.starter.overtaken.set()
@@ -210,6 +210,8 @@ class Recovery:
         `hanging`         is sent again                 no           is distrusted
         `catching_up`     there is none                 is over      (never in that state)
         `dying`           is a suspect, unless agreed   may begin    counts
+
+        `_distrust_index` has the two exceptions to that distrust.
         """
         while not self._troubles.empty():
             self._troubles.get_nowait()  # it was about the service that is gone

@@ -7,6 +7,12 @@ in turn. All fetch the one that a drill has just proven, since they may cut thei
 It takes the newest that a drill has proven. A later one is a single copy's word: if that copy has parted, two of three
 would be wrong. Such a one is taken only if nothing else reaches far enough. A drill *borrows* one to compare it: that
 never enters the store, so this copy can't start from it.
+
+    it is fetched if     that is                                             has to be proven
+    `_is_needed`         no log leads on from what is here                   unless no proven one reaches far enough
+    `_saves_time`        it brings the copy back sooner than a replay        yes
+    `_allows_trimming`   the log may be cut there                            yes
+    `_choice_to_borrow`  a drill here waits for one to compare               no
 """
 
 from __future__ import annotations
@@ -76,6 +82,8 @@ class Borrowed(NamedTuple):
 class _Heard(NamedTuple):
     offer: Offer
     at: float
+    since: float
+    """From when on the peer has been heard without a break."""
 
 
 class Transfer:
@@ -124,7 +132,7 @@ class Transfer:
             tasks.create_task(self._fetch_for_ever())
 
     def want(self, slot: Slot) -> None:
-        """Get a snapshot of `slot` or later: nothing else leads on from here."""
+        """Get a snapshot of `slot` or later: a peer's log does not lead on from here, and maybe none does."""
         self._needed = max(self._needed, slot)
         self._look()
 
@@ -213,20 +221,21 @@ class Transfer:
         store, misread = self.store, self.misread.found if self.misread else None
         newest, trusted = _described(next(iter(store.held), None)), _described(store.trusted)
         full = not self._ordering.writable
-        offer = Offer(self._applied(), *newest, store.proven, full, reads, misread, trusted, self.version)
+        proof = trusted[-1] if store.is_proven(trusted[-1]) else b""
+        offer = Offer(self._applied(), *newest, store.proven, full, reads, misread, trusted, self.version, proof)
         self._channel.send(to, CODEC.encode(offer))
 
     def _on_offer(self, sender: ReplicaId, offer: Offer) -> None:
-        before = self._heard.get(sender)
-        self._heard[sender] = _Heard(offer, self._loop.time())
+        before, now = self._heard.get(sender), self._loop.time()
+        since = before.since if before is not None and self._lately(before) else None
+        self._heard[sender] = _Heard(offer, now, now if since is None else since)
         if self.samples:
             self.samples.hear(offer.reads)
         if self.misread and offer.misread:
             self.misread.learn(offer.misread)
         if offer.proven <= offer.slot:  # else it may be ALL_TRUSTED, which proves nothing
-            trusted = offer.of_trusted()
-            self.store.prove(offer.proven, trusted.snapshot if trusted.slot == offer.proven else b"")
-        if before is None or not self._lately(before):
+            self.store.prove(offer.proven, offer.proof if offer.of_trusted().slot == offer.proven else b"")
+        if since is None:
             self._tell((sender,))  # it has just come, and may be in need
         self._news.set()
 
@@ -303,9 +312,17 @@ class Transfer:
         drilled = [one for one in offers if one[1].proven != ALL_TRUSTED or self.store.proven == ALL_TRUSTED]
         trusted = ((peer, offer.of_trusted()) for peer, offer in drilled)
         worth = [(peer, offer) for peer, offer in trusted if self._is_needed(offer) or self._is_useful(offer)]
-        if not worth and self._heard.keys() >= {*self._channel.peers()}:  # else a proven one may be offered yet
+        if not worth and self._all_have_spoken():
             worth = [(peer, offer) for peer, offer in offers if self._is_needed(offer)]
-        return self._newest(worth)
+        # A peer's log may start at a snapshot that it took as a last resort.
+        proven = [(peer, offer) for peer, offer in worth if self.store.is_proven(offer.snapshot)]
+        return self._newest(proven or worth)
+
+    def _all_have_spoken(self) -> bool:
+        """Say whether no proven snapshot may be offered yet. A peer that is paused is not waited for long."""
+        spans = {peer: heard.at - heard.since for peer, heard in self._heard.items() if self._lately(heard)}
+        has_waited = max(spans.values(), default=0) > limits.SNAPSHOT_HEARD_SECONDS
+        return has_waited or spans.keys() >= {*self._channel.peers()}
 
     def _choice_to_borrow(self) -> tuple[ReplicaId, Offer] | None:
         if self._borrow_after is None or self._borrowed:
@@ -333,12 +350,14 @@ class Transfer:
             self.give_back()
 
     def _is_needed(self, offer: Offer) -> bool:
-        """Even if it may hold what was undone: nothing else leads on, and the note that undid it is read again."""
+        """Say whether it reaches as far as was asked for. If it holds what was undone, the log will say so."""
         return self._newest_slot() < self._needed <= offer.slot and offer.snapshot not in self.store.doubted
 
     def _is_useful(self, offer: Offer) -> bool:
-        """Not if it may hold what was undone: its peer may not have read the note yet."""
-        return offer.index > self.store.dropped_until and (self._saves_time(offer) or self._allows_trimming(offer))
+        """Say whether it is worth having, though the log leads on without it."""
+        may_be_undone = offer.index <= self.store.dropped_until  # its peer may not have read the note yet
+        is_untried = offer.slot > self.store.proven
+        return not (may_be_undone or is_untried) and (self._saves_time(offer) or self._allows_trimming(offer))
 
     def _allows_trimming(self, offer: Offer) -> bool:
         """The log is cut only at a snapshot that a drill has tried, which as a rule is not one of this replica's."""

@@ -31,6 +31,8 @@ class Offer(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """Slot, index, size and hash of its newest snapshot that is proven, or where its log starts."""
     version: str = ""
     """Of its service."""
+    proof: bytes = b""
+    """The hash of `trusted`, if the replica knows that a drill has tried that very snapshot."""
 
     def of_trusted(self) -> Offer:
         """Return the offer of that one."""

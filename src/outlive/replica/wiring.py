@@ -209,7 +209,7 @@ class Copy:
         """Use no snapshot again whose state is not the same everywhere."""
         first = max(first, self._ordering.base.index + 1)  # or nothing would lead to the present state
         store.drop(first, last)
-        self.recovery.distrust(first, last)
+        self.recovery.give_up_start(first, last)
 
     def _drop_unproven(self, store: SnapshotStore, first: Index, last: Index) -> None:
         """Use none of the snapshots up to `last` again that hold what only this copy may.

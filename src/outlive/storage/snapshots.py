@@ -262,7 +262,10 @@ class SnapshotStore:
         self._held: tuple[Snapshot, ...] = ()
         """Newest first; replaced as a whole, so that it may be read without the lock."""
         self.proven = ALL_TRUSTED
-        """The last slot from whose snapshot a drill, here or at a peer, has started a service. `Drill` starts at 0."""
+        """The slot of the last *proven* snapshot: a drill has started from it, and has come to a peer's state.
+
+        It tells whose turn the next drill is, and how far copies were equal. `Drill` sets it to 0; without drills it
+        stays ALL_TRUSTED. Where the log may be cut is told by `is_proven` alone."""
         self._proofs: tuple[bytes, ...] = ()
         """The manifest hashes of the last such snapshots. Only these are proven: any other may not be restorable."""
         self.in_drill: Slot = 0
@@ -298,7 +301,10 @@ class SnapshotStore:
 
     @property
     def trusted(self) -> Snapshot | None:
-        """The newest that is proven. A restart forgets that, and leaves the one where the log starts, if it is one."""
+        """The best to start from: the newest that is proven, or else the only one where the log starts.
+
+        That one was proven as a rule, before a restart forgot it. But it may have been taken as a last resort.
+        """
         held, start = self.held, self.log_start()
         at_start = [one for one in held if one.slot == start]
         return next((one for one in held if self.is_proven(one.hash) or [one] == at_start), None)
