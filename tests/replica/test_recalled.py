@@ -39,3 +39,9 @@ async def test_it_is_kept_until_a_contract_service_has_told_how_far_it_got() -> 
 def test_nothing_is_recalled_by_a_file_that_is_damaged(tmp_path: Path) -> None:
     (tmp_path / FILE_NAME).write_text("?")
     assert Recalled(tmp_path, 7).until == 0
+
+
+def test_the_last_failure_outlives_the_sidecar(tmp_path: Path) -> None:
+    assert Recalled(tmp_path, 7).failed == 0
+    Recalled(tmp_path, 7).note_failure(5)
+    assert Recalled(tmp_path, 7).failed == 5

@@ -162,7 +162,7 @@ async def test_a_contract_service_found_to_differ_while_it_was_away_does_not_ser
 
 
 def hear_of_an_answer(copy: Copy) -> None:
-    agreement, copy.recovery.can_be_emptied = copy.majority.agreement, lambda: True
+    agreement, copy.recovery.starter.can_be_emptied = copy.majority.agreement, lambda: True
     agreement.answered_by_peer = lambda index: True  # type: ignore[method-assign]  # there is no peer here
     agreement.peers_answers = lambda index: [AnswerDigest()(Outcome(200, b"", b"2"))]  # type: ignore[method-assign]
 
@@ -176,7 +176,7 @@ async def test_a_command_that_always_hangs_once_it_is_stored_holds_nothing_up(
     contract, index = Copy("contract", call_seconds=0.5), [0]
     if a_peer_answered:
         hear_of_an_answer(contract)
-    contract.recovery.can_be_emptied = lambda: can_be_emptied
+    contract.recovery.starter.can_be_emptied = lambda: can_be_emptied
 
     async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
         index[0] = int(request.fields.get("log-index", index[0]))
@@ -403,6 +403,31 @@ async def test_the_first_refusal_of_a_contract_service_is_believed(contract: Cop
     contract.deliver(1)
     await until(lambda: contract.majority.agreement.confirmed == 1)
     assert contract.process.restarts == 0
+
+
+@pytest.mark.parametrize("status", [500, 503])
+async def test_a_service_that_can_not_be_emptied_is_not_sent_again_what_it_has_failed(
+    contract: Copy, status: int
+) -> None:
+    """It would succeed now, and nothing could take that back."""
+    stores, faults = saves_its_index(contract), [b"2"]
+
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body in faults:
+            faults.clear()
+            writer.write(http(b"busy", status))
+        else:
+            await stores(request, writer)
+
+    contract.tiny.answer = respond
+    contract.run()
+    contract.deliver(1, 2)
+    await until(lambda: contract.majority.agreement.confirmed == 2)
+    await contract.process.kill()
+    await until(lambda: contract.process.restarts)
+    contract.deliver(3)
+    await contract.ready(3)
+    assert contract.tiny.bodies() == [b"3"]
 
 
 async def test_a_command_that_a_contract_service_took_before_it_died_is_not_repeated(contract: Copy) -> None:

@@ -286,7 +286,7 @@ def copy(
         retire(old)  # a run without a driver may be the cure for what they lack
         log.warning("without a driver the log is executed, and old snapshots are moved to snapshots.unused")
     made = Copy(order, mesh, process, options, kept, world, observe)
-    made.recovery.can_be_emptied = place(config).uses_state_dir
+    made.recovery.starter.can_be_emptied = place(config).uses_state_dir
     if config.state == "volatile":
         process.watches_late_workers = True
         if made.checkpoints:

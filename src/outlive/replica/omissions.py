@@ -123,5 +123,9 @@ class Omissions:
             if found[index].may_be_accident and index not in self._found_before:
                 self._found_before.add(index)
             else:
-                self._left_out[index] = statuses[index]
-                log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
+                self.leave_out(index, statuses[index])
+
+    def leave_out(self, index: Index, status: int) -> None:
+        """Have replays pass over a command whose agreed answer has this status."""
+        self._left_out[index] = status
+        log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")

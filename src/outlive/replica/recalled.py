@@ -4,6 +4,8 @@ A `contract` service may have stored later ones, just before a power cut or a ki
 service is not believed (`starter`). The end of the ledger tells how far that is, but only at first: the ledger takes on
 the peers' answers while the service starts. So the index is kept in a file until the service has been judged, in case
 the sidecar ends before that.
+
+Nor does the ledger tell which failures this copy has seen itself. Another file has the last one.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from outlive.types import Index
 log = structlog.get_logger(room="replica")
 
 FILE_NAME = "recalled"
+_FAILED = "failed"
 
 
 class Recalled:
@@ -25,12 +28,17 @@ class Recalled:
 
     def __init__(self, directory: Path, ledger_last: Index) -> None:
         self._file = directory / FILE_NAME
+        self.until = min(ledger_last, _read(self._file, ledger_last))
+        self.failed = _read(directory / _FAILED, 0)
+        """The last command that the service has answered with a 5xx."""
+
+    def note_failure(self, index: Index) -> None:
+        """Remember `failed`. There is no fsync: a command that is forgotten is only sent again."""
+        self.failed = index
         try:
-            self.until = min(ledger_last, int(self._file.read_text()))
-        except FileNotFoundError:
-            self.until = ledger_last
-        except ValueError:
-            self.until = 0
+            self._file.with_name(_FAILED).write_bytes(b"%d" % index)
+        except OSError as error:
+            log.warning("can't be kept", file=str(self._file.with_name(_FAILED)), why=error.strerror)
 
     def keep(self) -> None:
         """Have the next life start from the same index. Call it before the ledger grows."""
@@ -45,3 +53,12 @@ class Recalled:
             self._file.unlink(missing_ok=True)
         except OSError as error:  # a file that stays costs a rebuild at worst
             log.warning("can't be removed", file=str(self._file), why=error.strerror)
+
+
+def _read(file: Path, if_missing: Index) -> Index:
+    try:
+        return int(file.read_text())
+    except FileNotFoundError:
+        return if_missing
+    except ValueError:
+        return 0

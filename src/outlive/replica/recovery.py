@@ -78,8 +78,6 @@ class Recovery:
         """Told that the service hangs, or has ended while it had no new command: something else may be the cause."""
         self.had_other_work_since: Callable[[float], bool] = lambda time: False
         """Whether passed calls, streams or an export may have kept the service busy since then."""
-        self.can_be_emptied: Callable[[], bool] = lambda: False
-        """Whether a `contract` service can begin anew without an operator."""
         self.why_rebuilt = ""
         """Why the service was last rebuilt; empty once it is ready again."""
         self._mode = mode
@@ -442,7 +440,7 @@ class Recovery:
         """
         agreement, index = self._majority.agreement, self._applier.current_index
         answered = index and (agreement.has_answer(index) or agreement.peers_answers(index))
-        if self._mode == "contract" and answered and self.can_be_emptied():
+        if self._mode == "contract" and answered and self.starter.can_be_emptied():
             self._majority.wrong.set(index)
 
     def _suspect(self, cause: Cause, *, alone: bool = True) -> None:

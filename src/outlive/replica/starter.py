@@ -19,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable
+from itertools import takewhile
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -84,6 +85,8 @@ class Starter:
         """What was at a `contract` service when it failed: it will say if it has that."""
         self.may_share_state = False
         """It is a stand-in for a `contract` service, which may find the living copy's state and must not replace it."""
+        self.can_be_emptied: Callable[[], bool] = lambda: False
+        """Whether a `contract` service can begin anew without an operator."""
         self._choosing = True
         """The snapshot to begin with is being chosen or restored: another one comes too late for this start."""
         self._mode = mode
@@ -148,6 +151,8 @@ class Starter:
         if not await self._log_reaches(last):
             return False
         self._suspect_interrupted(last)
+        if not self.can_be_emptied():
+            self._leave_out_failures(last)
         # Asked at each step: a ruling that comes meanwhile rebuilds only a copy whose applier has got to the command.
         while not self._is_wrong(last, known):
             self._majority.mark_sound_until(last)  # the service has not kept what was in doubt
@@ -156,6 +161,16 @@ class Starter:
             await asyncio.sleep(0)
         await self._rebuild(snapshot)
         return True
+
+    def _leave_out_failures(self, last: Index) -> None:
+        """Spare the service the commands right after `last` that it has failed with a 5xx, and stored no index for.
+
+        One may succeed now. No rebuild could take that back, and after a restart all copies would be down.
+        """
+        agreement, seen = self._majority.agreement, range(last + 1, self._majority.recalled.failed + 1)
+        no_success = takewhile(lambda index: agreement.is_agreed_failure(index) or agreement.was_set_aside(index), seen)
+        for index, status in agreement.server_errors(last + 1, max(no_success, default=last)).items():
+            agreement.omissions.leave_out(index, status)
 
     async def _log_reaches(self, last: Index) -> bool:
         """Wait until the log is known as far as the service; False if a snapshot leads further meanwhile."""
@@ -209,6 +224,7 @@ class Starter:
         else:
             await self._service.start_fresh()
         if self._mode == "contract":
+            self._majority.recalled.note_failure(0)  # this service has seen none
             # This clears a mark that was set meanwhile. A dropped snapshot has a retrial, which the next start sees.
             self._majority.mark_sound_until(self.began_with)
         await self._remember(snapshot)
@@ -232,7 +248,8 @@ class Starter:
             what = (
                 f"the service has to begin anew, since it may hold what the others do not, and still tells index {last}"
             )
-            raise RestoreFailed(f"{what}: have it keep its state in $OUTLIVE_STATE_DIR, or empty that yourself")
+            hint = "have it keep its state in $OUTLIVE_STATE_DIR, or empty that yourself while this replica runs"
+            raise RestoreFailed(f"{what}: {hint}")
 
     async def _remember(self, snapshot: Snapshot | None) -> None:
         """Have the applier stand where the snapshot was taken."""

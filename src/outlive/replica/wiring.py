@@ -26,7 +26,7 @@ Nobody tells AnswerDesk that the service is gone. It sees that `Applier.stretch`
 
 Questions are set the same way. The lane asks Majority whether to be `patient` with a command that a peer has executed.
 Rulings asks Reads whether the service `is_reading`, before it lets a suspect in. Two questions take real
-directories and processes, so `ops/compose.py` sets them: `Recovery.can_be_emptied` and `Checkpoints.has_new_worker`.
+directories and processes, so `ops/compose.py` sets them: `Starter.can_be_emptied` and `Checkpoints.has_new_worker`.
 
 The sidecar builds a `Copy` over real sockets, disks and processes; the simulator builds the same over modelled ones.
 """
