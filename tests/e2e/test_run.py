@@ -19,9 +19,13 @@ def outlive(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-m", "outlive", *arguments], capture_output=True, text=True, timeout=30)
 
 
-@pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_it_drains_and_exits_0(clusters: Clusters, how: signal.Signals) -> None:
-    counter = clusters.start("counter-node")
+    inherited = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # the tests may run under nohup
+    try:
+        counter = clusters.start("counter-node")
+    finally:
+        signal.signal(signal.SIGHUP, inherited)
     with PersistentClient(counter.urls()) as client:
         client.write("/integer", add(1))
     counter.process.send_signal(how)

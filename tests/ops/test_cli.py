@@ -24,6 +24,7 @@ from outlive.ops.rundir import RunDirectory
         (("run", "--port", "x", "--", "true"), 2, "Input should be a valid integer"),
         (("run",), 2, "no service to run - command line - end it with `-- CMD`"),
         (("run", "--", "no-such-program"), 2, "no such program: no-such-program"),
+        (("run", "--", "PORT=3 node a.js"), 2, "put `env` before variables"),
         (("run", "--storage", "fast", "--", "true"), 2, "'fast' is not one of 'sync', 'async', 'memory'"),
         (
             ("run", "--replicas", "10", "--", "true"),

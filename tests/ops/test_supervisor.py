@@ -23,6 +23,7 @@ from tests.ops.running import SERVICE, START_SECONDS_MAX, Running, all_in
 from outlive.config import RouteConfig, RunConfig, SnapshotConfig, load_sidecar
 from outlive.errors import Misuse, NetworkRefused
 from outlive.ops import health_commands, ports, supervisor
+from outlive.ops.commands import misplaced_flags
 from outlive.ops.layout import refuse_missing_program
 from outlive.ops.mounts import HOME
 from outlive.ops.project import Project
@@ -356,6 +357,21 @@ def test_sidecar_settings_of_a_run(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         file = home / "sidecar.toml"
         file.write_text(dump(config))
         assert load_sidecar(file) == config
+
+
+def test_a_flag_that_went_to_the_service_is_pointed_out() -> None:
+    assert misplaced_flags(["run", "--", "node", "app.js", "--data-dir=x", "--port", "3"]) == ["--data-dir"]
+    assert misplaced_flags(["run", "--data-dir", "x", "--", "etcd", "--data-dir", "{dir}"]) == []
+
+
+def test_a_rescue_of_a_replica_whose_directory_is_gone_asks_for_the_survivor(tmp_path: Path) -> None:
+    directory = RunDirectory(tmp_path)
+    directory.claim()
+    directory.cluster(3, "sync", "paxos")
+    directory.release()
+    command = [sys.executable, "-m", "outlive", "members", "rescue", "r2", "--majority-is-lost"]
+    done = subprocess.run([*command, "--data-dir", str(tmp_path)], capture_output=True, text=True)
+    assert "name the replica that has survived" in done.stderr
 
 
 def test_a_missing_program_is_told_before_anything_starts() -> None:

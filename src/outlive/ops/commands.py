@@ -117,6 +117,8 @@ app.command()(host_commands.install)
 
 def run_command(arguments: list[str]) -> int:
     """Execute a command line; raises Misuse for one that makes no sense."""
+    for flag in misplaced_flags(arguments) if arguments[:1] == ["run"] else ():
+        print(f"note: {flag} comes after `--`, so it goes to the service, not to Outlive", file=sys.stderr)
     try:
         result = app(arguments, prog_name="outlive", standalone_mode=False)
     except typer.TyperException as error:
@@ -127,6 +129,14 @@ def run_command(arguments: list[str]) -> int:
     except typer.Abort as error:
         raise KeyboardInterrupt from error
     return result if isinstance(result, int) else 0
+
+
+def misplaced_flags(arguments: list[str]) -> list[str]:
+    """Return our flags that stand only after `--`, and so go to the service. Many services have a --port."""
+    names = [argument.partition("=")[0] for argument in arguments]
+    end = names.index("--") if "--" in names else len(names)
+    ours = ("--data-dir", "--snapshot", "--files", "--replicas", "--keep-log", "--fresh")
+    return [flag for flag in ours if flag in names[end:] and flag not in names[:end]]
 
 
 def _show_version(wanted: bool) -> None:

@@ -136,4 +136,7 @@ def refuse_missing_program(command: list[str]) -> None:
     if not command:
         raise Misuse("no service to run - command line", "end it with `-- CMD`, or set command in outlive.toml")
     if shutil.which(command[0]) is None:
-        raise Misuse(f"no such program: {command[0]} - command line", "check the name, or give its path")
+        is_for_a_shell = " " in command[0] or "=" in command[0]
+        no_shell = "no shell reads it: give each word by itself, and put `env` before variables"
+        hint = no_shell if is_for_a_shell else "check the name, or give its path"
+        raise Misuse(f"no such program: {command[0]} - command line", hint)

@@ -117,7 +117,9 @@ def rescue(
     directory.claim()
     name, cluster = known_name(directory, str(replica)), directory.known_cluster()
     assert cluster is not None, "a name is known"
-    config = load_sidecar(directory.replica(name) / "sidecar.toml")
+    if not (file := directory.replica(name) / "sidecar.toml").exists():
+        raise Misuse(f"the data of {name} is gone - {file.parent}", "name the replica that has survived")
+    config = load_sidecar(file)
     # In a backup, that file still names the original's directory.
     done = _rescue(msgspec.structs.replace(config, data_dir=str(directory.replica(name) / "data")))
     directory.remember(msgspec.structs.replace(cluster, members=[done.replica], epoch=done.epoch))

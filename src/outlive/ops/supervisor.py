@@ -172,6 +172,9 @@ class Supervisor:
             await server.listen(self.info.admin_url.removeprefix("http://"))
             for number in (signal.SIGINT, signal.SIGTERM):
                 asyncio.get_running_loop().add_signal_handler(number, self.stop)
+            if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as under nohup
+                # Not `stop`: a terminal that closes may send it twice, and the second would cut the drain short.
+                asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._stop.set)
             self._directory.publish(self.info)
             self._display.banner(self.info, self.rows())
             async with asyncio.TaskGroup() as group:
