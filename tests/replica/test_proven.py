@@ -81,3 +81,13 @@ async def test_after_a_partition_a_proven_offer_is_waited_for_but_not_for_ever(
     late.transfer.want(50)
     assert late.hear(two) == 0
     await until(lambda: late.hear(two) == 70)
+
+
+@pytest.mark.parametrize("newest", [55, 70])
+async def test_a_log_that_starts_earlier_at_another_peer_is_enough(tmp_path: Path, newest: Slot) -> None:
+    """Replica 1 has said that its log starts at 60, and has died. Replica 2 takes no checkpoint before 3 is back."""
+    two, late = Replica(tmp_path, 2, 50), Replica(tmp_path, 3)
+    two.store.prove(50, two.take(50).hash)
+    two.take(newest)
+    late.transfer.want(60)
+    assert late.hear(Replica(tmp_path, 1), two) == 50

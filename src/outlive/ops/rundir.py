@@ -143,7 +143,7 @@ class RunDirectory:
             lock.close()
             raise IdentityRefused(
                 f"a run is going on there, pid {holder or 'unknown'} - {self.path}",
-                "end it with `outlive stop`; a second cluster needs another --data-dir",
+                "end it with `outlive stop` first",
             ) from error
         lock.truncate(0)
         lock.write(str(os.getpid()).encode())

@@ -31,7 +31,7 @@ from outlive.errors import Misuse
 from outlive.ordering import Delivered, Ordering
 from outlive.replica.stand_in import DrillReport
 from outlive.replica.transfer import Transfer
-from outlive.storage.snapshots import ALL_TRUSTED, WHOLE, Snapshot, SnapshotStore
+from outlive.storage.snapshots import ALL_PROVEN, WHOLE, Snapshot, SnapshotStore
 from outlive.types import Index, ReplicaId, Slot
 
 log = structlog.get_logger(room="replica")
@@ -149,7 +149,7 @@ class Drill:
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
         if why:
             self._statistics = DrillStatistics("off", why, 0, 0)
-            self._store.prove(ALL_TRUSTED)  # which peers take for no proof
+            self._store.prove(ALL_PROVEN)  # which peers take for no proof
 
     def _due(self) -> bool:
         last = max(self._store.proven, self._tried)

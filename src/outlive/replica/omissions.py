@@ -14,7 +14,8 @@ Not all of them can be left out at once, for one failure may have come of anothe
 Had 8 been left out together with 7, this copy would lack the counted try. So only 7 is, and 8 is judged by the next
 replay. 9 need not wait, since a service that answers 503 has changed nothing. `choose` has the whole rule.
 
-Nothing here is on disk: a replay finds it again.
+Nothing here is on disk: a replay finds it again. A `contract` service that can't be emptied has no second replay. It
+is spared the failures that it has seen itself, without a try (`Starter._leave_out_failures`).
 """
 
 from __future__ import annotations
@@ -124,8 +125,8 @@ class Omissions:
                 self._found_before.add(index)
             else:
                 self.leave_out(index, statuses[index])
+                log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
 
     def leave_out(self, index: Index, status: int) -> None:
         """Have replays pass over a command whose agreed answer has this status."""
         self._left_out[index] = status
-        log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")

@@ -22,7 +22,7 @@ from outlive.ordering import Ordering
 from outlive.replica.drivers import StateDriver
 from outlive.replica.excuses import Excuses
 from outlive.replica.sessions import SessionTable
-from outlive.storage.snapshots import ALL_TRUSTED, Snapshot, SnapshotStore
+from outlive.storage.snapshots import ALL_PROVEN, Snapshot, SnapshotStore
 from outlive.types import Index, Slot
 
 log = structlog.get_logger(room="replica")
@@ -112,7 +112,7 @@ class Restorer:
     @property
     def failure(self) -> str:
         """Why a restore failed; empty once a snapshot as new was restored, or a newer one has passed a drill."""
-        return "" if self._failed_at < self._store.proven < ALL_TRUSTED else self._failure
+        return "" if self._failed_at < self._store.proven < ALL_PROVEN else self._failure
 
     @property
     def has_migrated(self) -> bool:

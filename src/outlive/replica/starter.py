@@ -171,6 +171,7 @@ class Starter:
         no_success = takewhile(lambda index: agreement.is_agreed_failure(index) or agreement.was_set_aside(index), seen)
         for index, status in agreement.server_errors(last + 1, max(no_success, default=last)).items():
             agreement.omissions.leave_out(index, status)
+            log.info("a command that the service has failed is not sent again", index=index)
 
     async def _log_reaches(self, last: Index) -> bool:
         """Wait until the log is known as far as the service; False if a snapshot leads further meanwhile."""

@@ -8,11 +8,12 @@ It takes the newest that a drill has proven. A later one is a single copy's word
 would be wrong. Such a one is taken only if nothing else reaches far enough. A drill *borrows* one to compare it: that
 never enters the store, so this copy can't start from it.
 
-    it is fetched if     that is                                             has to be proven
-    `_is_needed`         no log leads on from what is here                   unless no proven one reaches far enough
-    `_saves_time`        it brings the copy back sooner than a replay        yes
-    `_allows_trimming`   the log may be cut there                            yes
-    `_choice_to_borrow`  a drill here waits for one to compare               no
+    it is fetched if      that is                                          which of a peer's snapshots
+    `_leads_on`           the log here has a gap that it closes            the trusted one (see `storage.snapshots`)
+    `_is_needed`          the same, and no trusted one does                the newest
+    `_saves_time`         it brings the copy back sooner than a replay     the trusted one, up to the proven slot
+    `_allows_trimming`    the log may be cut there                         the proven one
+    `_choice_to_borrow`   a drill here waits for one to compare            the newest
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ from outlive.replica.transfer_messages import (
     Missing,
     Offer,
 )
-from outlive.storage.snapshots import ALL_TRUSTED, Partial, Snapshot, SnapshotStore
+from outlive.storage.snapshots import ALL_PROVEN, Partial, Snapshot, SnapshotStore
 from outlive.types import Index, ReplicaId, Slot
 
 log = structlog.get_logger(room="replica")
@@ -110,7 +111,9 @@ class Transfer:
         self._loop = asyncio.get_running_loop()
         self._heard: dict[ReplicaId, _Heard] = {}
         self._needed: Slot = 0
-        """A snapshot of this slot or later is asked for."""
+        """The copy can't start without a snapshot of this slot or later."""
+        self._wanted: Slot = 0
+        """A peer's log starts here. Another's may start earlier, so an earlier snapshot may do."""
         self._borrow_after: Slot | None = None
         """A drill waits for a peer's snapshot of a later slot."""
         self._borrowed: Borrowed | None = None
@@ -132,13 +135,14 @@ class Transfer:
             tasks.create_task(self._fetch_for_ever())
 
     def want(self, slot: Slot) -> None:
-        """Get a snapshot of `slot` or later: a peer's log does not lead on from here, and maybe none does."""
-        self._needed = max(self._needed, slot)
+        """Get a snapshot from which some log leads on: a peer's starts only at `slot`."""
+        self._wanted = max(self._wanted, slot)
         self._look()
 
     async def obtain(self, slot: Slot) -> None:
         """Return once a snapshot of `slot` or later is here."""
-        self.want(slot)
+        self._needed = max(self._needed, slot)
+        self._look()
         while self._newest_slot() < slot:
             self._came.clear()
             await self._came.wait()
@@ -164,7 +168,7 @@ class Transfer:
         their logs, or if the members have changed, since those who could tell may be gone.
         """
         held, order = self.store.held, self._ordering.status()
-        if not held or held[0].slot <= order.point or self._needed > order.point:
+        if not held or held[0].slot <= order.point or max(self._needed, self._wanted) > order.point:
             return False
         same_members = held[0].manifest.facts.membership.version == self._ordering.membership.version
         return same_members and not self._beats_replay(held[0].index, held[0].size, order.last_index)
@@ -233,7 +237,7 @@ class Transfer:
             self.samples.hear(offer.reads)
         if self.misread and offer.misread:
             self.misread.learn(offer.misread)
-        if offer.proven <= offer.slot:  # else it may be ALL_TRUSTED, which proves nothing
+        if offer.proven <= offer.slot:  # else it may be ALL_PROVEN, which proves nothing
             self.store.prove(offer.proven, offer.proof if offer.of_trusted().slot == offer.proven else b"")
         if since is None:
             self._tell((sender,))  # it has just come, and may be in need
@@ -309,9 +313,9 @@ class Transfer:
         """Return the snapshot that this replica should fetch for itself, if any, and from whom."""
         offers = self._offers().items()
         # A peer without drills trusts all its snapshots. That counts only where there are none here either.
-        drilled = [one for one in offers if one[1].proven != ALL_TRUSTED or self.store.proven == ALL_TRUSTED]
+        drilled = [one for one in offers if one[1].proven != ALL_PROVEN or self.store.proven == ALL_PROVEN]
         trusted = ((peer, offer.of_trusted()) for peer, offer in drilled)
-        worth = [(peer, offer) for peer, offer in trusted if self._is_needed(offer) or self._is_useful(offer)]
+        worth = [(peer, offer) for peer, offer in trusted if self._leads_on(offer) or self._is_useful(offer)]
         if not worth and self._all_have_spoken():
             worth = [(peer, offer) for peer, offer in offers if self._is_needed(offer)]
         # A peer's log may start at a snapshot that it took as a last resort.
@@ -343,6 +347,7 @@ class Transfer:
         if drops != self.store.drops and snapshot.index <= self.store.dropped_until:
             self.store.drop(snapshot.index, snapshot.index)
             raise Misbehaviour("what it holds may have been undone meanwhile")
+        self._wanted = min(self._wanted, snapshot.slot)  # if no log leads on from it, peers will say so again
 
     def _lend(self, source: ReplicaId, partial: Partial) -> None:
         self._borrowed = Borrowed(source, self.store.keep_apart(partial))
@@ -351,7 +356,14 @@ class Transfer:
 
     def _is_needed(self, offer: Offer) -> bool:
         """Say whether it reaches as far as was asked for. If it holds what was undone, the log will say so."""
-        return self._newest_slot() < self._needed <= offer.slot and offer.snapshot not in self.store.doubted
+        asked = max(self._needed, self._wanted)
+        return self._newest_slot() < asked <= offer.slot and offer.snapshot not in self.store.doubted
+
+    def _leads_on(self, trusted: Offer) -> bool:
+        """Say the same of a trusted snapshot. An earlier one will do too, since its peer keeps the log after it."""
+        reached = max(self._newest_slot(), self._ordering.status().point)
+        helps = reached < min(self._wanted, trusted.slot) and trusted.slot >= self._needed
+        return self._is_needed(trusted) or (helps and trusted.snapshot not in self.store.doubted)
 
     def _is_useful(self, offer: Offer) -> bool:
         """Say whether it is worth having, though the log leads on without it."""
@@ -362,7 +374,7 @@ class Transfer:
     def _allows_trimming(self, offer: Offer) -> bool:
         """The log is cut only at a snapshot that a drill has tried, which as a rule is not one of this replica's."""
         store, trusted = self.store, self.store.trusted
-        if store.proven == ALL_TRUSTED or not store.is_proven(offer.snapshot) or offer.version != self.version:
+        if store.proven == ALL_PROVEN or not store.is_proven(offer.snapshot) or offer.version != self.version:
             return False
         here = max(trusted.slot if trusted else 0, self._ordering.base.slot)
         is_new = here < offer.slot <= self._ordering.status().point and offer.snapshot not in store.doubted

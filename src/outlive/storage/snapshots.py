@@ -19,6 +19,16 @@ Rules:
 - One that the service did not take back is used again only when there is nothing else.
 
 Everything here blocks on the disk and may be called from any thread; a reader keeps no file open between two calls.
+
+What is known of a snapshot:
+
+    it is     if                                            goes by   after a restart   it may be
+    proven    a drill has passed with it (`is_proven`)      hash      forgotten         where the log is cut
+    trusted   it is the newest proven one, or else the      slot      the second way    a late peer's first choice
+              only one where the log starts
+    doubted   the service did not take it back              hash      forgotten         used only as a last resort
+
+Without drills all count as proven: `proven` is ALL_PROVEN then.
 """
 
 from __future__ import annotations
@@ -44,7 +54,7 @@ from outlive.types import Index, Slot
 
 log = structlog.get_logger(room="storage")
 
-ALL_TRUSTED: Slot = limits.COUNTER_MAX
+ALL_PROVEN: Slot = limits.COUNTER_MAX
 """What counts as proven where there are no drills."""
 DIRECTORY_NAME = "snapshots"
 _PROOFS_KEPT = 8
@@ -261,11 +271,11 @@ class SnapshotStore:
         self._lock = threading.Lock()
         self._held: tuple[Snapshot, ...] = ()
         """Newest first; replaced as a whole, so that it may be read without the lock."""
-        self.proven = ALL_TRUSTED
+        self.proven = ALL_PROVEN
         """The slot of the last *proven* snapshot: a drill has started from it, and has come to a peer's state.
 
         It tells whose turn the next drill is, and how far copies were equal. `Drill` sets it to 0; without drills it
-        stays ALL_TRUSTED. Where the log may be cut is told by `is_proven` alone."""
+        stays ALL_PROVEN. Where the log may be cut is told by `is_proven` alone."""
         self._proofs: tuple[bytes, ...] = ()
         """The manifest hashes of the last such snapshots. Only these are proven: any other may not be restorable."""
         self.in_drill: Slot = 0
@@ -307,11 +317,12 @@ class SnapshotStore:
         """
         held, start = self.held, self.log_start()
         at_start = [one for one in held if one.slot == start]
-        return next((one for one in held if self.is_proven(one.hash) or [one] == at_start), None)
+        sole = at_start[0] if len(at_start) == 1 else None  # of two, nothing tells which was tried
+        return next((one for one in held if self.is_proven(one.hash) or one is sole), None)
 
     def is_proven(self, hash_: bytes) -> bool:
         """Say whether a drill has started a service from the snapshot with that hash, or there are no drills."""
-        return self.proven == ALL_TRUSTED or hash_ in self._proofs
+        return self.proven == ALL_PROVEN or hash_ in self._proofs
 
     def newest_sound(self) -> Snapshot | None:
         """Return the newest snapshot after all of it was verified; damaged ones are put aside."""
@@ -470,7 +481,8 @@ class SnapshotStore:
         pinned = [one for one in older if one.hash in self._pins][: limits.SNAPSHOTS_PINNED_MAX]
         proven = [one for one in self.held if self.is_proven(one.hash)][:1]
         start = self.log_start()
-        in_drill = [one for one in self.held if one.slot == self.in_drill > max(self.proven, start)]
+        drill_is_open = self.in_drill > max(self.proven, start)
+        in_drill = [one for one in self.held if drill_is_open and one.slot == self.in_drill]
         first_slot = min((one.slot for one in self._held if one.slot >= start > 0), default=None)
         first = [one for one in self._held if one.slot == first_slot]  # an own one may share it with the proven one
         needless = {one.hash for one in older} - {one.hash for one in (*pinned, *proven, *in_drill, *first)}
