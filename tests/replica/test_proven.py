@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from pathlib import Path
 
 import pytest
-from tests.replica.parts import MemoryOrdering, until
+from tests.replica.parts import MemoryOrdering, batch_of, command, until
 from tests.storage.made import CLUSTER, facts
 
 from outlive import limits
@@ -23,7 +24,8 @@ class Replica:
         self.me = ReplicaId(number)
         self.store = SnapshotStore(home / str(number), CLUSTER)
         self.store.proven, self.store.log_start = 0, lambda: log_start
-        self.transfer = Transfer(self, self.store, MemoryOrdering(), lambda: 0, random.Random(0))
+        self.ordering = MemoryOrdering()
+        self.transfer = Transfer(self, self.store, self.ordering, lambda: 0, random.Random(0))
         self.said = b""
 
     def peers(self) -> tuple[ReplicaId, ...]:
@@ -78,9 +80,11 @@ async def test_after_a_partition_a_proven_offer_is_waited_for_but_not_for_ever(
     two.take(70)
     late.hear(one, two)
     await until(lambda: not late.transfer.live())
-    late.transfer.want(50)
+    obtaining = asyncio.create_task(late.transfer.obtain(50))
+    await until(lambda: late.transfer._needed)
     assert late.hear(two) == 0
     await until(lambda: late.hear(two) == 70)
+    obtaining.cancel()
 
 
 @pytest.mark.parametrize("newest", [55, 70])
@@ -91,3 +95,36 @@ async def test_a_log_that_starts_earlier_at_another_peer_is_enough(tmp_path: Pat
     two.take(newest)
     late.transfer.want(60)
     assert late.hear(Replica(tmp_path, 1), two) == 50
+
+
+@pytest.mark.parametrize("log_comes", [True, False])
+async def test_after_that_an_untried_one_is_taken_only_if_no_log_comes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, log_comes: bool
+) -> None:
+    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 0.3)
+    one, two, late = Replica(tmp_path, 1), Replica(tmp_path, 2, 50), Replica(tmp_path, 3)
+    two.store.prove(50, two.take(50).hash)
+    two.take(70)
+    late.take(50)
+    late.hear(one, two)
+    await until(lambda: not late.transfer.live())
+    late.transfer.want(60)
+    assert late.hear(one, two) == 0
+    if log_comes:
+        late.ordering.log += [batch_of(command(number)) for number in range(65)]
+    assert late.hear(one, two) == 0
+    await until(lambda: not late.transfer.live())
+    assert late.hear(one, two) == (0 if log_comes else 70)
+
+
+async def test_a_peer_says_only_once_where_its_log_starts(tmp_path: Path) -> None:
+    """Replica 3 has fetched from 2, which has died before it sent its log."""
+    one, two, late = Replica(tmp_path, 1, 60), Replica(tmp_path, 2), Replica(tmp_path, 3)
+    one.store.prove(60, one.take(60).hash)
+    late.transfer.want(60)
+    fetched = two.take(50)
+    partial = late.store.begin(fetched.data)
+    for chunk in fetched.manifest.chunks:
+        partial.put(fetched.chunk(chunk.hash) or b"")
+    await late.transfer._keep(partial, late.store.drops)
+    assert late.hear(one) == 60

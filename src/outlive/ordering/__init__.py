@@ -48,7 +48,7 @@ class Ordering(Protocol):
     on_delivered: Callable[[], None]
     """Called whenever `entries` may have more to give."""
     on_snapshot_needed: Callable[[Slot], None]
-    """Called when only a snapshot of that slot, or a later one, leads on from here."""
+    """Called when a peer's log starts at that slot, after the end of ours. It may be told only once."""
 
     @property
     def writable(self) -> bool:

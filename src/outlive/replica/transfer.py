@@ -9,8 +9,8 @@ would be wrong. Such a one is taken only if nothing else reaches far enough. A d
 never enters the store, so this copy can't start from it.
 
     it is fetched if      that is                                          which of a peer's snapshots
-    `_leads_on`           the log here has a gap that it closes            the trusted one (see `storage.snapshots`)
-    `_is_needed`          the same, and no trusted one does                the newest
+    `_is_needed`          the copy can't start without it                  the trusted one, or else the newest
+    `_closes_gap`         a peer's log starts after the end of ours        the same; the newest only if `_is_stuck`
     `_saves_time`         it brings the copy back sooner than a replay     the trusted one, up to the proven slot
     `_allows_trimming`    the log may be cut there                         the proven one
     `_choice_to_borrow`   a drill here waits for one to compare            the newest
@@ -111,9 +111,11 @@ class Transfer:
         self._loop = asyncio.get_running_loop()
         self._heard: dict[ReplicaId, _Heard] = {}
         self._needed: Slot = 0
-        """The copy can't start without a snapshot of this slot or later."""
+        """The copy can't start without a snapshot of this slot or later. It counts until one is held."""
         self._wanted: Slot = 0
-        """A peer's log starts here. Another's may start earlier, so an earlier snapshot may do."""
+        """A peer's log starts here, though another's may start earlier. It counts until this replica is that far."""
+        self._stands_at, self._moved_at = self._reached(), self._loop.time()
+        """How far this replica was when it last looked, and when that had changed."""
         self._borrow_after: Slot | None = None
         """A drill waits for a peer's snapshot of a later slot."""
         self._borrowed: Borrowed | None = None
@@ -136,7 +138,8 @@ class Transfer:
 
     def want(self, slot: Slot) -> None:
         """Get a snapshot from which some log leads on: a peer's starts only at `slot`."""
-        self._wanted = max(self._wanted, slot)
+        if slot > self._wanted:
+            self._wanted, self._moved_at = slot, self._loop.time()  # another peer is asked for its log now
         self._look()
 
     async def obtain(self, slot: Slot) -> None:
@@ -261,6 +264,9 @@ class Transfer:
         held = self.store.held
         return held[0].slot if held else 0
 
+    def _reached(self) -> Slot:
+        return max(self._newest_slot(), self._ordering.status().point)
+
     # --- serving -----------------------------------------------------------------------------------------------------
 
     async def _serve_for_ever(self) -> None:
@@ -315,12 +321,20 @@ class Transfer:
         # A peer without drills trusts all its snapshots. That counts only where there are none here either.
         drilled = [one for one in offers if one[1].proven != ALL_PROVEN or self.store.proven == ALL_PROVEN]
         trusted = ((peer, offer.of_trusted()) for peer, offer in drilled)
-        worth = [(peer, offer) for peer, offer in trusted if self._leads_on(offer) or self._is_useful(offer)]
+        reasons = (self._is_needed, self._closes_gap, self._is_useful)
+        worth = [(peer, offer) for peer, offer in trusted if any(holds(offer) for holds in reasons)]
+        stuck = self._is_stuck()
         if not worth and self._all_have_spoken():
-            worth = [(peer, offer) for peer, offer in offers if self._is_needed(offer)]
+            worth = [one for one in offers if self._is_needed(one[1]) or (stuck and self._closes_gap(one[1]))]
         # A peer's log may start at a snapshot that it took as a last resort.
         proven = [(peer, offer) for peer, offer in worth if self.store.is_proven(offer.snapshot)]
         return self._newest(proven or worth)
+
+    def _is_stuck(self) -> bool:
+        """Say whether this replica has not moved for a while. As long as it does, a peer's log may close the gap."""
+        if self._stands_at != self._reached():
+            self._stands_at, self._moved_at = self._reached(), self._loop.time()
+        return self._loop.time() - self._moved_at >= limits.SNAPSHOT_HEARD_SECONDS
 
     def _all_have_spoken(self) -> bool:
         """Say whether no proven snapshot may be offered yet. A peer that is paused is not waited for long."""
@@ -347,7 +361,6 @@ class Transfer:
         if drops != self.store.drops and snapshot.index <= self.store.dropped_until:
             self.store.drop(snapshot.index, snapshot.index)
             raise Misbehaviour("what it holds may have been undone meanwhile")
-        self._wanted = min(self._wanted, snapshot.slot)  # if no log leads on from it, peers will say so again
 
     def _lend(self, source: ReplicaId, partial: Partial) -> None:
         self._borrowed = Borrowed(source, self.store.keep_apart(partial))
@@ -355,15 +368,13 @@ class Transfer:
             self.give_back()
 
     def _is_needed(self, offer: Offer) -> bool:
-        """Say whether it reaches as far as was asked for. If it holds what was undone, the log will say so."""
-        asked = max(self._needed, self._wanted)
-        return self._newest_slot() < asked <= offer.slot and offer.snapshot not in self.store.doubted
+        """Say whether the copy waits for it. If it holds what was undone, the log will say so."""
+        return self._newest_slot() < self._needed <= offer.slot and offer.snapshot not in self.store.doubted
 
-    def _leads_on(self, trusted: Offer) -> bool:
-        """Say the same of a trusted snapshot. An earlier one will do too, since its peer keeps the log after it."""
-        reached = max(self._newest_slot(), self._ordering.status().point)
-        helps = reached < min(self._wanted, trusted.slot) and trusted.slot >= self._needed
-        return self._is_needed(trusted) or (helps and trusted.snapshot not in self.store.doubted)
+    def _closes_gap(self, offer: Offer) -> bool:
+        """Say whether it brings this replica to its peer's log. That need not be the peer who has refused it."""
+        helps = self._reached() < min(self._wanted, offer.slot) and offer.slot >= self._needed
+        return helps and offer.snapshot not in self.store.doubted
 
     def _is_useful(self, offer: Offer) -> bool:
         """Say whether it is worth having, though the log leads on without it."""
