@@ -245,6 +245,17 @@ async def test_a_drill_that_had_to_go_back_to_an_old_snapshot_is_not_repeated_at
     assert not one.drill._due()
 
 
+async def test_a_drill_whose_log_was_cut_waits_for_a_newer_snapshot(alone: Cluster) -> None:
+    (one,) = alone.members
+    one.drill._ready = lambda: False
+    await alone.goes_on(2 * DISTANCE)
+    one.drill._taken = [DISTANCE]
+    one.copy.ordering.trim(one.copy.ordering.base_at(2 * DISTANCE))
+    assert one.drill._due()
+    await one.drill._carry_out()
+    assert not one.drill._due()
+
+
 async def test_a_full_disk_is_not_blamed_on_the_service(alone: Cluster) -> None:
     alone.members[0].report = DrillReport("failed", "[Errno 28] No space left on device")
     with capture_logs() as logs:

@@ -128,3 +128,17 @@ async def test_a_peer_says_only_once_where_its_log_starts(tmp_path: Path) -> Non
         partial.put(fetched.chunk(chunk.hash) or b"")
     await late.transfer._keep(partial, late.store.drops)
     assert late.hear(one) == 60
+
+
+@pytest.mark.parametrize(("offered", "fetched"), [(43, 43), (60, 0), (61, 61)])
+async def test_not_even_a_copy_without_a_snapshot_takes_one_that_holds_what_was_undone(
+    tmp_path: Path, offered: Slot, fetched: Slot
+) -> None:
+    """Its peer has not read the operator's note yet. This replica has, and won't read it again."""
+    one, two, late = Replica(tmp_path, 1, offered), Replica(tmp_path, 2), Replica(tmp_path, 3)
+    one.take(offered)
+    late.store.drop(50, 60)
+    obtaining = asyncio.create_task(late.transfer.obtain(43))
+    await until(lambda: late.transfer._needed)
+    assert late.hear(one, two) == fetched
+    obtaining.cancel()

@@ -200,6 +200,7 @@ class Drill:
         try:
             await self._lay_out(start, end)
             if not await self._copy_log(start.slot, self._ordering.status().point):
+                self._put_off = last  # the peer that was sooner may have forgotten its proof
                 return
             report = await self._stage.perform()
         finally:

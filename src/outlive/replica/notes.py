@@ -165,7 +165,10 @@ class LogAhead:
         """Notes from before the first change of members, while it is not known who voted until then."""
 
     def restart(self, point: Slot, index: Index, membership: Membership) -> None:
-        """The applier goes on from here: read from here on, unless that was done."""
+        """The applier goes on from here: read from here on, unless that was done.
+
+        So most rebuilds read no note again, and do not repeat what came of one, such as a drop of snapshots.
+        """
         if not 0 <= self._since <= point <= self._read:
             self._since = self._read = point
             self.known = index

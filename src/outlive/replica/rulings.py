@@ -480,7 +480,7 @@ class Rulings:
         self._suspects.pop(ruling.blamed, None)
         if self.fatal is not None and self.fatal.index == ruling.blamed:
             self.fatal = None
-        if not self._agreement.was_set_aside(ruling.blamed):  # the log is read again at each start
+        if not self._agreement.was_set_aside(ruling.blamed):  # each new sidecar reads the log again
             log.error("command is set aside", index=ruling.blamed, cause=ruling.cause, differing=ruling.differing)
         self.on_ruled(ruling.blamed)
 

@@ -14,6 +14,8 @@ never enters the store, so this copy can't start from it.
     `_saves_time`         it brings the copy back sooner than a replay     the trusted one, up to the proven slot
     `_allows_trimming`    the log may be cut there                         the proven one
     `_choice_to_borrow`   a drill here waits for one to compare            the newest
+
+None is fetched that is doubted here, or that may hold what an operator has undone (`_is_sound`).
 """
 
 from __future__ import annotations
@@ -322,10 +324,13 @@ class Transfer:
         drilled = [one for one in offers if one[1].proven != ALL_PROVEN or self.store.proven == ALL_PROVEN]
         trusted = ((peer, offer.of_trusted()) for peer, offer in drilled)
         reasons = (self._is_needed, self._closes_gap, self._is_useful)
-        worth = [(peer, offer) for peer, offer in trusted if any(holds(offer) for holds in reasons)]
+        worth = [
+            (peer, offer) for peer, offer in trusted if self._is_sound(offer) and any(why(offer) for why in reasons)
+        ]
         stuck = self._is_stuck()
         if not worth and self._all_have_spoken():
-            worth = [one for one in offers if self._is_needed(one[1]) or (stuck and self._closes_gap(one[1]))]
+            sound = ((peer, offer) for peer, offer in offers if self._is_sound(offer))
+            worth = [one for one in sound if self._is_needed(one[1]) or (stuck and self._closes_gap(one[1]))]
         # A peer's log may start at a snapshot that it took as a last resort.
         proven = [(peer, offer) for peer, offer in worth if self.store.is_proven(offer.snapshot)]
         return self._newest(proven or worth)
@@ -346,7 +351,7 @@ class Transfer:
         if self._borrow_after is None or self._borrowed:
             return None
         after, point, members = self._borrow_after, self._ordering.status().point, self._ordering.membership.members
-        sound = ((peer, offer) for peer, offer in self._offers().items() if offer.index > self.store.dropped_until)
+        sound = ((peer, offer) for peer, offer in self._offers().items() if self._is_sound(offer))
         return self._newest((peer, offer) for peer, offer in sound if peer in members and after < offer.slot <= point)
 
     def _newest(self, offers: Iterable[tuple[ReplicaId, Offer]]) -> tuple[ReplicaId, Offer] | None:
@@ -358,7 +363,7 @@ class Transfer:
     async def _keep(self, partial: Partial, drops: int) -> None:
         """Give it to the store. Raises Misbehaviour if it has escaped a drop since there had been so many `drops`."""
         snapshot = await asyncio.to_thread(self.store.finish, partial)
-        if drops != self.store.drops and snapshot.index <= self.store.dropped_until:
+        if drops != self.store.drops and self.store.is_dropped(snapshot.index):
             self.store.drop(snapshot.index, snapshot.index)
             raise Misbehaviour("what it holds may have been undone meanwhile")
 
@@ -367,20 +372,19 @@ class Transfer:
         if self._borrow_after is None:  # the drill did not wait for it
             self.give_back()
 
+    def _is_sound(self, offer: Offer) -> bool:
+        return not (self.store.is_dropped(offer.index) or offer.snapshot in self.store.doubted)
+
     def _is_needed(self, offer: Offer) -> bool:
-        """Say whether the copy waits for it. If it holds what was undone, the log will say so."""
-        return self._newest_slot() < self._needed <= offer.slot and offer.snapshot not in self.store.doubted
+        return self._newest_slot() < self._needed <= offer.slot
 
     def _closes_gap(self, offer: Offer) -> bool:
         """Say whether it brings this replica to its peer's log. That need not be the peer who has refused it."""
-        helps = self._reached() < min(self._wanted, offer.slot) and offer.slot >= self._needed
-        return helps and offer.snapshot not in self.store.doubted
+        return self._reached() < min(self._wanted, offer.slot) and offer.slot >= self._needed
 
     def _is_useful(self, offer: Offer) -> bool:
         """Say whether it is worth having, though the log leads on without it."""
-        may_be_undone = offer.index <= self.store.dropped_until  # its peer may not have read the note yet
-        is_untried = offer.slot > self.store.proven
-        return not (may_be_undone or is_untried) and (self._saves_time(offer) or self._allows_trimming(offer))
+        return offer.slot <= self.store.proven and (self._saves_time(offer) or self._allows_trimming(offer))
 
     def _allows_trimming(self, offer: Offer) -> bool:
         """The log is cut only at a snapshot that a drill has tried, which as a rule is not one of this replica's."""
@@ -388,8 +392,7 @@ class Transfer:
         if store.proven == ALL_PROVEN or not store.is_proven(offer.snapshot) or offer.version != self.version:
             return False
         here = max(trusted.slot if trusted else 0, self._ordering.base.slot)
-        is_new = here < offer.slot <= self._ordering.status().point and offer.snapshot not in store.doubted
-        return is_new and self._ordering.writable
+        return here < offer.slot <= self._ordering.status().point and self._ordering.writable
 
     def _saves_time(self, offer: Offer) -> bool:
         held = self.store.held

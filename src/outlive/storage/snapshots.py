@@ -286,8 +286,8 @@ class SnapshotStore:
         """Manifest hashes of those that the service did not take back, or never came to serve with."""
         self.drops = 0
         """How often some were dropped. One that was being written meanwhile has escaped that."""
-        self.dropped_until: Index = 0
-        """The highest index that a drop has named. A peer's snapshot up to there may hold what was undone."""
+        self._dropped: frozenset[tuple[Index, Index]] = frozenset()
+        """The first and last index of each drop."""
         self._pins: dict[bytes, float] = {}
         """Manifest hash -> when a peer last asked for it."""
         self._numbers = itertools.count()
@@ -469,10 +469,14 @@ class SnapshotStore:
     def drop(self, first: Index, last: Index) -> None:
         """Never use the snapshots from `first` to `last` again: what they hold was undone, or differs among copies."""
         self.drops += 1
-        self.dropped_until = max(self.dropped_until, last)
+        self._dropped |= {(first, last)}
         for snapshot in self._held:
             if first <= snapshot.index <= last:
                 self.quarantine(snapshot, "what it holds is not the same everywhere, or undone")
+
+    def is_dropped(self, index: Index) -> bool:
+        """Say whether a drop has named an index. A peer that has not read its note may still offer such a snapshot."""
+        return any(first <= index <= last for first, last in self._dropped)
 
     def _prune(self) -> None:
         now = self._clock()
