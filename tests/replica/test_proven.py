@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 from pathlib import Path
 
@@ -80,11 +79,9 @@ async def test_after_a_partition_a_proven_offer_is_waited_for_but_not_for_ever(
     two.take(70)
     late.hear(one, two)
     await until(lambda: not late.transfer.live())
-    obtaining = asyncio.create_task(late.transfer.obtain(50))
-    await until(lambda: late.transfer._needed)
+    late.transfer.need(50)
     assert late.hear(two) == 0
     await until(lambda: late.hear(two) == 70)
-    obtaining.cancel()
 
 
 @pytest.mark.parametrize("newest", [55, 70])
@@ -138,7 +135,5 @@ async def test_not_even_a_copy_without_a_snapshot_takes_one_that_holds_what_was_
     one, two, late = Replica(tmp_path, 1, offered), Replica(tmp_path, 2), Replica(tmp_path, 3)
     one.take(offered)
     late.store.drop(50, 60)
-    obtaining = asyncio.create_task(late.transfer.obtain(43))
-    await until(lambda: late.transfer._needed)
+    late.transfer.need(43)
     assert late.hear(one, two) == fetched
-    obtaining.cancel()

@@ -89,7 +89,7 @@ class CatchUp:
     def _join_log(self) -> None:
         """Have the log go on after an image that is further, or get an image where the log begins later."""
         if self._mirror.point < self._ordering.base.slot:
-            self._transfer.want(self._ordering.base.slot)
+            self._transfer.need(self._ordering.base.slot)
         elif self._mirror.point > self._ordering.status().point:
             self._ordering.install(self._mirror.stored.base, self._mirror.stored.membership)
 

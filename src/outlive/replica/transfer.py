@@ -144,10 +144,14 @@ class Transfer:
             self._wanted, self._moved_at = slot, self._loop.time()  # another peer is asked for its log now
         self._look()
 
-    async def obtain(self, slot: Slot) -> None:
-        """Return once a snapshot of `slot` or later is here."""
+    def need(self, slot: Slot) -> None:
+        """Get a snapshot of `slot` or later, however far the log is: the copy can't start without one."""
         self._needed = max(self._needed, slot)
         self._look()
+
+    async def obtain(self, slot: Slot) -> None:
+        """Return once a snapshot of `slot` or later is here."""
+        self.need(slot)
         while self._newest_slot() < slot:
             self._came.clear()
             await self._came.wait()
