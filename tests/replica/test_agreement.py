@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from functools import partial
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from structlog.testing import capture_logs
 from tests.replica.crowd import RIGHT, Copy, Crowd, Network, answer
@@ -105,7 +105,7 @@ def test_a_newcomer_does_not_outvote_an_answer_that_may_have_left(witness: str) 
             if witness == "was removed":
                 copy.agreement.reported = lambda index: {TWO: said}
             copy.execute()
-        crowd.pass_time()
+        crowd.pass_time(2 * limits.SNAPSHOT_HEARD_SECONDS)
         assert [(copy.agreement.agreed, copy.splits[:1]) for copy in rest] == [(0, [1])] * 2
 
 
@@ -555,13 +555,16 @@ def walk(crowd: Crowd, steps: list[tuple[str, int, int]], *, astray: bool) -> No
 
 @settings(deadline=None, max_examples=150)
 @given(st.sampled_from([3, 5]), NETWORKS, STEPS, st.integers(0, 5))
+@example(5, Network(0, 0, 0.001), [("order", 0, 1), ("change_voters", 0, 1), ("change_voters", 1, 1)], 0)
 def test_a_majority_agrees_on_everything_in_the_end(
     count: int, network: Network, steps: list[tuple[str, int, int]], away: int
 ) -> None:
     with Crowd(count, network) as crowd:
         walk(crowd, steps, astray=False)
         voters = crowd.voters[-1][1]
-        assert crowd.calm_down({ReplicaId(away)} if len(voters.voters) > voters.majority else set())
+        # One that was the only voter may have given answers out by itself, so the others have to wait for it.
+        was_alone = any(electorate.voters == (away,) for _, electorate in crowd.voters)
+        assert crowd.calm_down({ReplicaId(away)} if len(voters.voters) > voters.majority and not was_alone else set())
         assert not any(copy.troubles or copy.splits for copy in crowd.copies.values())
 
 

@@ -470,7 +470,8 @@ class Agreement:
         if not digests and len(answers) > 1 and self._is_split(first, told, electorate.majority):
             self.on_split(first)
         if digests and voters_changed and self._may_contradict(first, digests):
-            self.on_split(first)
+            if not self._is_new_dispute(first):  # as a rule, a voter's answer is just on its way
+                self.on_split(first)
             return b""
         return digests
 
@@ -515,12 +516,15 @@ class Agreement:
         joining = counts.pop(UNKNOWN, 0)
         if len(counts) < 2:
             return False
-        if self._disputed != index:
-            self._disputed, self._disputed_at = index, self._loop.time()
-        waits = self._loop.time() - self._disputed_at < limits.SNAPSHOT_HEARD_SECONDS
+        waits = self._is_new_dispute(index)
         silent = [voter for voter, digests in told.items() if waits and not digests and self._peers.is_here(voter)]
         due = sum(self.reported(index).get(voter) != b"" for voter in silent)
         return max(counts.values()) + joining + due < majority
+
+    def _is_new_dispute(self, index: Index) -> bool:
+        if self._disputed != index:
+            self._disputed, self._disputed_at = index, self._loop.time()
+        return self._loop.time() - self._disputed_at < limits.SNAPSHOT_HEARD_SECONDS
 
     def _adopt(self, digests: bytes) -> None:
         """Take the digests that follow as agreed, and hold all copies to them."""
