@@ -277,7 +277,8 @@ async def test_a_failure_of_what_may_have_succeeded_before_a_power_cut_is_named(
     majority.record(2, since, failure, majority.digest_of(failure), more=False)
     await until(lambda: majority.agreement.confirmed == 2)
     assert len(troubles) == rebuilds
-    assert majority.may_be_lost.startswith(f"command 1 (POST /) has status {status} now, and may have succeeded just")
+    when = "just before the replicas went down"
+    assert majority.may_be_lost == f"command 1 (POST /) has status {status} now, and may have succeeded {when}"
     assert majority.may_be_lost in doubts([{"name": "r1", "may_be_lost": majority.may_be_lost}])[0]
 
 
