@@ -318,7 +318,7 @@ def test_only_snapshots_that_the_log_can_stand_in_for_are_retired(
         start = Base(log_start, log_start, BALLOT) if log_start else None
         store.commit([Persist(2, BALLOT, [(2, value(2)), (3, value(3))], 3, None, start)])
     snapshots = SnapshotStore(replica.directory / "snapshots", cluster.cluster)
-    snapshots.proven, snapshots.in_drill = 0, 1
+    snapshots.proven_slot, snapshots.in_drill = 0, 1
     for slot in {max(log_start, 2), 3}:
         made(snapshots, slot, cluster=cluster.cluster, version="two")
     assert replica.retire_snapshots("two") == (log_start < 3)

@@ -382,7 +382,7 @@ async def test_one_that_is_committed_while_others_are_dropped_goes_too(
     adopt = copy.store.adopt
 
     def too_late(snapshot: Snapshot) -> None:
-        copy.store.drop(5, 15)
+        copy.store.ban(5, 15)
         adopt(snapshot)
 
     monkeypatch.setattr(copy.store, "adopt", too_late)
@@ -398,7 +398,7 @@ async def test_one_that_is_taken_while_others_are_dropped_goes_too(gated: Copy, 
     gated.run()
     gated.deliver(*range(1, 11))
     await until(gate.entered.is_set)
-    gated.store.drop(7, 19)
+    gated.store.ban(7, 19)
     gate.open.set()
     await until(lambda: not gated.checkpoints.under_way)
     assert not gated.store.held

@@ -169,16 +169,16 @@ async def test_a_proven_snapshot_that_was_undone_is_not_kept(
     await cluster.goes_on(DISTANCE)
 
     def undo_and_begin(data: bytes) -> Partial:
-        leader.store.drop(1, DISTANCE - 1)
+        leader.store.ban(1, DISTANCE - 1)
         return begin(data)
 
     if under_way:
         monkeypatch.setattr(leader.store, "begin", undo_and_begin)
     else:
-        leader.store.drop(1, DISTANCE - 1)
+        leader.store.ban(1, DISTANCE - 1)
     with capture_logs() as logs:
         may_drill.set()
-        await until(lambda: leader.store.proven)
+        await until(lambda: leader.store.proven_slot)
         await until(lambda: not under_way or any(line["event"] == "snapshot not fetched" for line in logs))
     assert leader.transfer._choice() is None
     assert [snapshot.index for snapshot in leader.store.held] == [DISTANCE]
@@ -291,11 +291,11 @@ def put_off(logs: Sequence[Mapping[str, str]]) -> list[str]:
 @pytest.mark.parametrize("report", [DrillReport("passed"), PARTED])
 async def test_a_drill_of_what_was_undone_meanwhile_counts_for_nothing(alone: Cluster, report: DrillReport) -> None:
     (one,) = alone.members
-    one.report, one.meanwhile = report, lambda: one.copy.store.drop(2 * DISTANCE, 2 * DISTANCE)
+    one.report, one.meanwhile = report, lambda: one.copy.store.ban(2 * DISTANCE, 2 * DISTANCE)
     with capture_logs() as logs:
         await alone.goes_on(2 * DISTANCE)
         await until(lambda: put_off(logs))
-    assert (one.drill.statistics().result, one.parted, one.copy.store.proven) == ("none", [], 0)
+    assert (one.drill.statistics().result, one.parted, one.copy.store.proven_slot) == ("none", [], 0)
 
 
 async def test_a_peers_snapshot_does_not_stay_where_a_drill_finds_no_room(
@@ -342,7 +342,7 @@ async def test_a_copy_is_not_compared_with_itself_however_slow_its_peers(
     """All logs would be cut at its snapshot. If it had lost a write, no copy could get that back."""
     assert not cluster.drilled()
     slow_fetch.set()
-    await until(lambda: all(member.copy.store.proven for member in cluster.members))
+    await until(lambda: all(member.copy.store.proven_slot for member in cluster.members))
 
 
 async def test_a_peers_snapshot_that_comes_too_late_for_its_drill_does_not_stay(
@@ -400,7 +400,7 @@ async def test_a_difference_that_is_unclear_neither_stops_writes_nor_cuts_the_lo
         await cluster.goes_on(DISTANCE)
         await until(lambda: put_off(logs))
     assert "it was restarted" in put_off(logs)[0]
-    assert not any(member.parted or member.copy.store.proven for member in cluster.members)
+    assert not any(member.parted or member.copy.store.proven_slot for member in cluster.members)
 
 
 async def test_a_copy_that_may_start_no_second_one_trusts_its_snapshots_and_proves_none(tmp_path: Path) -> None:
@@ -411,7 +411,7 @@ async def test_a_copy_that_may_start_no_second_one_trusts_its_snapshots_and_prov
     await cluster.goes_on(3 * DISTANCE)
     await until(lambda: cluster.begins()[0])
     assert (one.drill.statistics()[:2], one.seen) == (("off", "its state is elsewhere"), [])
-    assert [member.copy.store.proven for member in others] == [0, 0]
+    assert [member.copy.store.proven_slot for member in others] == [0, 0]
     for member in cluster.members:
         await member.close()
 

@@ -22,7 +22,7 @@ class Replica:
     def __init__(self, home: Path, number: int, log_start: Slot = 0) -> None:
         self.me = ReplicaId(number)
         self.store = SnapshotStore(home / str(number), CLUSTER)
-        self.store.proven, self.store.log_start = 0, lambda: log_start
+        self.store.proven_slot, self.store.log_start = 0, lambda: log_start
         self.ordering = MemoryOrdering()
         self.transfer = Transfer(self, self.store, self.ordering, lambda: 0, random.Random(0))
         self.said = b""
@@ -123,7 +123,7 @@ async def test_a_peer_says_only_once_where_its_log_starts(tmp_path: Path) -> Non
     partial = late.store.begin(fetched.data)
     for chunk in fetched.manifest.chunks:
         partial.put(fetched.chunk(chunk.hash) or b"")
-    await late.transfer._keep(partial, late.store.drops)
+    await late.transfer._keep(partial, late.store.bans)
     assert late.hear(one) == 60
 
 
@@ -134,6 +134,6 @@ async def test_not_even_a_copy_without_a_snapshot_takes_one_that_holds_what_was_
     """Its peer has not read the operator's note yet. This replica has, and won't read it again."""
     one, two, late = Replica(tmp_path, 1, offered), Replica(tmp_path, 2), Replica(tmp_path, 3)
     one.take(offered)
-    late.store.drop(50, 60)
+    late.store.ban(50, 60)
     late.transfer.need(43)
     assert late.hear(one, two) == fetched

@@ -21,7 +21,7 @@ async def test_a_second_restart_does_not_take_the_answers_of_peers_for_its_own(t
     await until(lambda: late.agreement.agreed == 2)
     again = three.start(THREE)
     assert again.recalled.until == 0
-    again.recalled.drop()
+    again.recalled.release()
     assert three.start(THREE).recalled.until == 2
 
 

@@ -138,7 +138,7 @@ async def test_a_snapshot_found_to_be_no_good_is_left_by_whoever_has_begun_with_
     def learn() -> None:
         copy.applier.start = start  # type: ignore[method-assign]
         start()
-        copy.store.drop(1, 15)
+        copy.store.ban(1, 15)
         copy.recovery.give_up_start(1, 15)
 
     copy.applier.start = learn  # type: ignore[method-assign]
@@ -157,7 +157,7 @@ async def test_a_snapshot_that_is_dropped_while_the_service_starts_has_failed_no
     start = copy.keeper.start
 
     async def learn() -> None:
-        copy.store.drop(1, 15)
+        copy.store.ban(1, 15)
         await start()
 
     copy.keeper.start = learn  # type: ignore[method-assign]
@@ -546,7 +546,7 @@ async def test_a_snapshot_that_is_dropped_while_it_is_read_back_has_failed_no_re
     store, ordering = SnapshotStore(tmp_path, CLUSTER), MemoryOrdering([batch_of(command(n)) for n in range(30)])
 
     async def read_back(snapshot: Snapshot) -> Doubt:
-        store.drop(10, 10)
+        store.ban(10, 10)
         return Doubt("no such file", certain=False)
 
     restorer = Restorer(store, DirectoryDriver(tmp_path), ordering, _nobody, read_back)

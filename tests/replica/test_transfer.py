@@ -117,7 +117,7 @@ async def test_a_copy_whose_log_starts_after_a_dropped_command_waits_for_a_later
     await cluster.trimmed(1)
     short = cluster.up[1]
     await whole.ready(60)
-    whole.majority.rulings.on_snapshots_invalid = whole.store.drop
+    whole.majority.rulings.on_snapshots_invalid = whole.store.ban
     cluster.log.append(batch_of(note_command(SetAside(7, has_retrial=True), b"n" * 16, 0, 0)))
     cluster.order(62, 62)
     await until(lambda: whole.keeper.kept == [*bodies(1, 6), *bodies(8, 60), b"62"])
@@ -135,7 +135,7 @@ async def test_a_snapshot_that_no_drill_has_compared_is_not_taken_where_one_has(
     await cluster.trimmed(1, 2)
     for copy in cluster.up.values():
         start = copy.ordering.base.slot
-        copy.store.proven = 0
+        copy.store.proven_slot = 0
         if not restarted:
             copy.store.prove(start, copy.store.held[1].hash)
         copy.store.log_start = functools.partial(int, start if restarted else 0)
@@ -151,24 +151,24 @@ async def test_a_snapshot_that_no_drill_has_compared_is_not_taken_where_one_has(
 async def test_a_peer_without_drills_proves_no_snapshot(cluster: Cluster) -> None:
     await cluster.trimmed(1, 2)
     store = cluster.up[1].store
-    store.proven = 0
+    store.proven_slot = 0
     store.prove(store.held[1].slot, store.held[1].hash)
     late = behind(cluster, 3)
-    late.store.proven = 0
+    late.store.proven_slot = 0
     late.run_transfer()
     await until(lambda: len(late.transfer.live()) == 2)
-    await late.transfer.obtain(store.proven)
-    assert late.store.held[0].slot == store.proven
+    await late.transfer.obtain(store.proven_slot)
+    assert late.store.held[0].slot == store.proven_slot
 
 
 async def test_a_snapshot_that_is_not_proven_is_taken_if_no_other_reaches_far_enough(cluster: Cluster) -> None:
     await cluster.trimmed(1)
     store = cluster.up[1].store
-    store.proven = 0
+    store.proven_slot = 0
     store.prove(store.held[1].slot, store.held[1].hash)
     late = behind(cluster, 3)
     late.run_transfer()
-    await late.transfer.obtain(store.proven + 1)
+    await late.transfer.obtain(store.proven_slot + 1)
     assert late.store.held[0].hash == store.held[0].hash
 
 
@@ -218,11 +218,11 @@ async def test_a_copy_whose_service_refuses_its_snapshot_is_left_to_the_log(
 
 async def test_peers_hear_of_a_snapshot_that_is_proven(cluster: Cluster) -> None:
     copies = [cluster.start(number) for number in (1, 2, 3)]
-    copies[0].store.proven = copies[1].store.proven = 0
+    copies[0].store.proven_slot = copies[1].store.proven_slot = 0
     cluster.order(1, 30)
     await copies[0].has_snapshot(10)
     copies[0].store.prove(10)
-    await until(lambda: copies[1].store.proven == 10)
+    await until(lambda: copies[1].store.proven_slot == 10)
 
 
 async def test_a_copy_a_little_behind_does_not(cluster: Cluster) -> None:

@@ -71,7 +71,7 @@ def test_a_fetched_snapshot_that_is_not_applied_yet_does_not_count(ordering: Mem
 def test_no_snapshot_stands_for_the_log_that_was_never_restored(ordering: MemoryOrdering, tmp_path: Path) -> None:
     one = trimmer(ordering, tmp_path, {})
     assert one._store is not None
-    one._store.proven = 0
+    one._store.proven_slot = 0
     for peers in (39, 45):
         one._store.prove(peers)
         one.look()

@@ -201,7 +201,7 @@ def test_the_newest_two_are_kept(store: SnapshotStore, tmp_path: Path) -> None:
 @pytest.mark.parametrize("tried_first", [False, True])
 def test_of_two_where_the_log_starts_only_one_with_a_proof_is_trusted(store: SnapshotStore, tried_first: bool) -> None:
     """Peers take that for a proof, and the other one may be of a copy that has parted."""
-    store.proven, store.log_start = 0, lambda: 1
+    store.proven_slot, store.log_start = 0, lambda: 1
     first = made(store, 1, b"one")
     assert store.trusted is first
     second = made(store, 1, b"other")
@@ -213,7 +213,7 @@ def test_of_two_where_the_log_starts_only_one_with_a_proof_is_trusted(store: Sna
 
 def test_the_last_that_is_proven_is_kept_and_the_one_in_a_drill(store: SnapshotStore) -> None:
     """However many are taken during a drill, peers can still fetch the one that it has proven."""
-    store.proven, store.in_drill = 0, 2
+    store.proven_slot, store.in_drill = 0, 2
     for slot in range(1, 6):
         made(store, slot)
     assert [snapshot.slot for snapshot in store.held] == [5, 4, 2]
@@ -228,10 +228,10 @@ def test_the_last_that_is_proven_is_kept_and_the_one_in_a_drill(store: SnapshotS
 
 
 def test_a_proof_holds_for_one_snapshot_and_no_other_of_its_slot(store: SnapshotStore) -> None:
-    store.proven, store.log_start = 0, lambda: 4
+    store.proven_slot, store.log_start = 0, lambda: 4
     earlier, tried, own = made(store, 2), made(store, 4, b"tried"), made(store, 4, b"own")
     store.prove(4, tried.hash)
-    store.drop(7, 9)
+    store.ban(7, 9)
     assert [store.is_proven(one.hash) for one in (earlier, tried, own)] == [False, True, False]
     for slot in (10, 11, 12):
         store.prove(slot, made(store, slot).hash)
@@ -240,7 +240,7 @@ def test_a_proof_holds_for_one_snapshot_and_no_other_of_its_slot(store: Snapshot
 
 def test_the_one_where_the_log_starts_is_kept_when_a_restart_has_forgotten_what_is_proven(store: SnapshotStore) -> None:
     """All later ones are dropped if a drill finds that copies have parted, and an older one leads nowhere."""
-    store.proven, store.log_start = 0, lambda: 2
+    store.proven_slot, store.log_start = 0, lambda: 2
     for slot in range(1, 7):
         made(store, slot)
     assert [snapshot.slot for snapshot in store.held] == [6, 5, 2]
@@ -391,5 +391,5 @@ def test_nonsense_in_the_place_of_a_partial_one_is_dropped(source: SnapshotStore
 def test_snapshots_of_copies_that_had_parted_are_used_no_more(store: SnapshotStore) -> None:
     for slot in (1, 2, 3):
         made(store, slot)
-    store.drop(2, 2)
+    store.ban(2, 2)
     assert [snapshot.index for snapshot in store.held] == [3]

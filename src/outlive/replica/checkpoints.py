@@ -229,7 +229,7 @@ class Checkpoints:
     async def _written(self, facts: Facts, stretch: int) -> Snapshot | None:
         """Return a new snapshot; None if the service may have been another one by the time its state was read."""
         loop = asyncio.get_running_loop()
-        since, drops = loop.time(), self._store.drops
+        since, bans = loop.time(), self._store.bans
         writer: SnapshotWriter | None = None
         try:
             try:
@@ -256,8 +256,8 @@ class Checkpoints:
                 raise StorageBroken("the answers up to there can't be written to the disk")
             manifest = Manifest(self._cluster, self._driver.name, facts, service, chunks, self.version, samples)
             snapshot = await asyncio.to_thread(writer.commit, manifest)
-            if self._halted or drops != self._store.drops:  # those that were there have been dropped already
-                self._store.drop(snapshot.index, snapshot.index)
+            if self._halted or bans != self._store.bans:  # those that were there are banned already
+                self._store.ban(snapshot.index, snapshot.index)
                 return None
             return snapshot
         except (OutliveError, OSError):

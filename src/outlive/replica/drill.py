@@ -109,7 +109,7 @@ class Drill:
         self._tried: Slot = 0
         self._put_off: Slot = 0
         """The last checkpoint when a drill could not take place, or was killed: the next one would be at once, too."""
-        store.proven = 0  # from now on the log is trimmed only as far as a drill has passed
+        store.proven_slot = 0  # from now on the log is trimmed only as far as a drill has passed
 
     def statistics(self) -> DrillStatistics:
         """Return what is known to operators."""
@@ -152,7 +152,7 @@ class Drill:
             self._store.prove(ALL_PROVEN)  # which peers take for no proof
 
     def _due(self) -> bool:
-        last = max(self._store.proven, self._tried)
+        last = max(self._store.proven_slot, self._tried)
         self._taken = [slot for slot in self._taken if slot > last]
         overdue = len(self._taken) - (limits.DRILL_CHECKPOINTS if last else 1)
         if overdue < 0 or self._taken[-1] <= self._put_off:
@@ -170,7 +170,7 @@ class Drill:
             for member in self._ordering.membership.members
             if (member == self._me or member in live) and f"r{member}" != leader
         ]
-        return not able or random.Random(f"{self._store.proven} {missed}").choice(able) == self._me
+        return not able or random.Random(f"{self._store.proven_slot} {missed}").choice(able) == self._me
 
     async def _pair(self, last: Slot) -> tuple[Snapshot, Snapshot, ReplicaId]:
         """Return the snapshot to begin with, one of a later slot (maybe of the same index), and whose that is.
@@ -195,7 +195,7 @@ class Drill:
 
     async def _carry_out(self) -> None:
         """Raises Misuse or OSError if nothing can be concluded."""
-        drops, last = self._store.drops, self._taken[-1]
+        bans, last = self._store.bans, self._taken[-1]
         start, end, taken_by = await self._pair(last)
         try:
             await self._lay_out(start, end)
@@ -205,7 +205,7 @@ class Drill:
             report = await self._stage.perform()
         finally:
             await asyncio.to_thread(remove_tree, self._stage.home)  # it may be what has filled the disk
-        if drops != self._store.drops:
+        if bans != self._store.bans:
             raise Misuse("snapshots were dropped meanwhile, and these may have been among them")
         if report.result == "unclear":
             raise Misuse(report.why, "the next drill will tell")
@@ -261,7 +261,7 @@ class Drill:
 
         A restart forgets what is proven, but the log is cut no further than that.
         """
-        slot = max(min(self._store.proven, start.slot), self._ordering.base.slot)
+        slot = max(min(self._store.proven_slot, start.slot), self._ordering.base.slot)
         return self._ordering.base_at(slot).index
 
 

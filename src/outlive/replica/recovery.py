@@ -284,7 +284,6 @@ class Recovery:
                 continue
             self._rebuilds.reset()
             self.why_rebuilt = ""
-            self._reset_restore_counts()
             if self._restorer is not None:
                 self._restorer.note_ready(self._majority.agreement.excuses)
             self._awake_at = self._loop.time()
@@ -295,7 +294,7 @@ class Recovery:
     def _reset_restore_counts(self) -> None:
         """Don't count the starts so far against the snapshot: after RESTORES_MAX of them it is doubted."""
         if self._restorer is not None:
-            self._restorer.tried.clear()
+            self._restorer.reset_counts()
 
     async def _is_level(self) -> bool:
         """Execute all that was answered before now; say whether this copy is level with the others then.

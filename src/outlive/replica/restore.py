@@ -5,6 +5,14 @@ its turn, and at last the log from its beginning, if that is still there. Where 
 is a gap that only a peer's snapshot can close, and that is waited for. A snapshot of a place beyond the known order is
 made the beginning of the log before it is used; it was durable before that. That is the last resort, for the log before
 it is gone then, though no drill may have tried the snapshot.
+
+There are four ways to an earlier start. Each has the store doubt the snapshot, so that `newest` passes it over:
+
+    when                                                   where       is it a `failure`?
+    the driver can't put it into the service               `restore`   yes
+    the copy did not get ready in RESTORES_MAX starts      `restore`   no: the cause may lie elsewhere
+    the service does not show the snapshot's state         `confirm`   see the table there
+    a command keeps getting a wrong answer after it        `go_back`   once the earlier start has given the right one
 """
 
 from __future__ import annotations
@@ -12,7 +20,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, NoReturn, TypeVar
 
 import structlog
 
@@ -49,8 +57,8 @@ class Doubt(NamedTuple):
     """The version that took the snapshot is known to leave state out."""
 
 
-class _Doubted(NamedTuple):
-    """The newest snapshot after which a command got a wrong answer."""
+class _WrongAnswer(NamedTuple):
+    """A command that kept getting a wrong answer, and the newest snapshot after which it did."""
 
     snapshot: Snapshot
     command: Index
@@ -103,16 +111,17 @@ class Restorer:
         """Those that took the snapshots which were given up."""
         self._restored: Snapshot | None = None
         """What the present service was given."""
-        self._doubted: _Doubted | None = None
+        self._wrong_answer: _WrongAnswer | None = None
+        """Why an earlier start is being tried, from `go_back` until `note_ready`."""
         self._all_failed = False
         """Every snapshot here was given up in this start, so an earlier one is no way out."""
-        self.tried: Counter[bytes] = Counter()
-        """How often each snapshot was put into a service since one last served."""
+        self._restores: Counter[bytes] = Counter()
+        """How often each snapshot was put into a service since `reset_counts`."""
 
     @property
     def failure(self) -> str:
         """Why a restore failed; empty once a snapshot as new was restored, or a newer one has passed a drill."""
-        return "" if self._failed_at < self._store.proven < ALL_PROVEN else self._failure
+        return "" if self._failed_at < self._store.proven_slot < ALL_PROVEN else self._failure
 
     @property
     def has_migrated(self) -> bool:
@@ -139,9 +148,9 @@ class Restorer:
         return snapshot
 
     def refuse_before(self, index: Index, slot: Slot) -> None:
-        """Drop all snapshots before the command at `index`, in `slot`, and take none of that age from a peer."""
+        """Ban all snapshots before the command at `index`, in `slot`, and take none of that age from a peer."""
         self._earliest = slot
-        self._store.drop(0, index - 1)
+        self._store.ban(0, index - 1)
 
     def reconsider(self) -> bool:
         """Try the snapshots again that were given up, for they are all there is. False if none was."""
@@ -154,9 +163,9 @@ class Restorer:
         if snapshot.manifest.driver != self._driver.name:
             raise RestoreFailed(f"the snapshot was taken by driver {snapshot.manifest.driver!r}: set that one")
         _refuse_if_put_aside(snapshot)
-        self.tried[snapshot.hash] += 1
-        if self.tried[snapshot.hash] > limits.RESTORES_MAX:
-            del self.tried[snapshot.hash]
+        self._restores[snapshot.hash] += 1
+        if self._restores[snapshot.hash] > limits.RESTORES_MAX:
+            del self._restores[snapshot.hash]
             self._store.doubt(snapshot)
             what = f"snapshot {snapshot.index} was restored {limits.RESTORES_MAX} times, and the copy never got ready"
             raise RestoreFailed(f"{what}: the cause may lie elsewhere (see above), but an earlier start is tried, too")
@@ -172,21 +181,21 @@ class Restorer:
         log.info("service restored", index=snapshot.index, bytes=snapshot.service_size, seconds=seconds)
 
     async def confirm(self, snapshot: Snapshot) -> None:
-        """Raise RestoreFailed if the running service lacks some of the snapshot; or may, and can start earlier."""
+        """Raise RestoreFailed if the running service lacks some of the snapshot; or may, and can start earlier.
+
+        the first line that fits                                   what follows
+        there is no doubt                                          it serves
+        the doubt is not certain, and there is no earlier start    it serves, `unconfirmed`
+        another version took it, and is known to leave state out   PassedOver
+        another version took it, and an own one is before it       PassedOver, `rolled_back`
+        any other doubt                                            a `failure`
+        """
         taken_by = snapshot.manifest.version
         doubt = None if self._read_back is None else await self._read_back(snapshot)
         if doubt is not None:
             _refuse_if_put_aside(snapshot)
-        if doubt is not None and (doubt.certain or self._can_start_before(snapshot, lacking=doubt.lacking)):
-            if doubt.lacking and taken_by != self.version:  # no failure of this version, which may have mended that
-                self._pass_over(snapshot)
-                raise PassedOver(f"{OLD_VERSION_LACKS}: {doubt.why}")
-            if taken_by != self.version and any(one.manifest.version == self.version for one in self._before(snapshot)):
-                self._pass_over(snapshot)
-                self.rolled_back = True
-                raise PassedOver(f"{ROLLED_BACK}: {doubt.why}")
-            self._give_up(snapshot, doubt.why)
-            raise RestoreFailed(doubt.why)
+            if doubt.certain or self._can_start_before(snapshot, lacking=doubt.lacking):
+                self._refuse(snapshot, doubt)
         skips_a_version = taken_by != self.version and self._failed_versions - {self.version, taken_by}
         self.unconfirmed = doubt.why if doubt else TWO_VERSIONS_BACK if skips_a_version else ""
         if self.unconfirmed:
@@ -194,6 +203,17 @@ class Restorer:
         self._all_failed = False
         if snapshot.slot >= self._failed_at:
             self._failure = ""
+
+    def _refuse(self, snapshot: Snapshot, doubt: Doubt) -> NoReturn:
+        self._pass_over(snapshot)
+        if snapshot.manifest.version != self.version:
+            if doubt.lacking:  # no failure of this version, which may have mended that
+                raise PassedOver(f"{OLD_VERSION_LACKS}: {doubt.why}")
+            if any(one.manifest.version == self.version for one in self._before(snapshot)):
+                self.rolled_back = True
+                raise PassedOver(f"{ROLLED_BACK}: {doubt.why}")
+        self._note_failure(snapshot, doubt.why)
+        raise RestoreFailed(doubt.why)
 
     def go_back(self, command: Index, request: str) -> bool:
         """Have the next start be an earlier one, since a command keeps getting a wrong answer; False if that is no use.
@@ -204,19 +224,24 @@ class Restorer:
         snapshot = self._restored
         is_own = snapshot is not None and snapshot.manifest.version == self.version
         if snapshot and is_own and not self._store.is_proven(snapshot.hash) and self._can_start_before(snapshot):
-            self._doubted = self._doubted or _Doubted(snapshot, command, request)
+            self._wrong_answer = self._wrong_answer or _WrongAnswer(snapshot, command, request)
             self._store.doubt(snapshot)
             return True
-        self._doubted = None
+        self._wrong_answer = None
         return False
 
     def note_ready(self, excused: Excuses) -> None:
         """Learn that the copy has given the agreed answers. If that took an earlier start, the snapshot is to blame."""
-        doubted, self._doubted = self._doubted, None
-        if doubted is not None and doubted.command not in excused:
-            why = LACKS_STATE % doubted.request
-            log.error("a snapshot leaves state out", index=doubted.snapshot.index, why=why)
-            self._give_up(doubted.snapshot, why)
+        self.reset_counts()
+        wrong, self._wrong_answer = self._wrong_answer, None
+        if wrong is not None and wrong.command not in excused:
+            why = LACKS_STATE % wrong.request
+            log.error("a snapshot leaves state out", index=wrong.snapshot.index, why=why)
+            self._give_up(wrong.snapshot, why)
+
+    def reset_counts(self) -> None:
+        """Don't count the starts so far against a snapshot: the copy got ready, or something else was to blame."""
+        self._restores.clear()
 
     def _can_start_before(self, snapshot: Snapshot, *, lacking: bool = False) -> bool:
         """A new version may differ from the last on purpose. It need not understand what a still older one took.
@@ -234,8 +259,11 @@ class Restorer:
         return [other for other in self._store.held if self._ordering.base.slot <= other.slot < snapshot.slot]
 
     def _give_up(self, snapshot: Snapshot, why: str) -> None:
-        self._failure, self._failed_at = why, max(self._failed_at, snapshot.slot)
+        self._note_failure(snapshot, why)
         self._pass_over(snapshot)
+
+    def _note_failure(self, snapshot: Snapshot, why: str) -> None:
+        self._failure, self._failed_at = why, max(self._failed_at, snapshot.slot)
 
     def _pass_over(self, snapshot: Snapshot) -> None:
         self._failed_versions.add(snapshot.manifest.version)

@@ -113,7 +113,7 @@ class Starter:
         self._choosing = True
         try:
             if is_placed := await self._position():
-                self._majority.recalled.drop()
+                self._majority.recalled.release()
         except RestoreFailed as error:
             if isinstance(error, PassedOver):
                 log.info("snapshot passed over", why=str(error))

@@ -15,7 +15,7 @@ never enters the store, so this copy can't start from it.
     `_allows_trimming`    the log may be cut there                         the proven one
     `_choice_to_borrow`   a drill here waits for one to compare            the newest
 
-None is fetched that is doubted here, or that may hold what an operator has undone (`_is_sound`).
+None is fetched that is doubted or banned here (`_is_sound`).
 """
 
 from __future__ import annotations
@@ -234,8 +234,10 @@ class Transfer:
         store, misread = self.store, self.misread.found if self.misread else None
         newest, trusted = _described(next(iter(store.held), None)), _described(store.trusted)
         full = not self._ordering.writable
-        proof = trusted[-1] if store.is_proven(trusted[-1]) else b""
-        offer = Offer(self._applied(), *newest, store.proven, full, reads, misread, trusted, self.version, proof)
+        proven_hash = trusted[-1] if store.is_proven(trusted[-1]) else b""
+        offer = Offer(
+            self._applied(), *newest, store.proven_slot, full, reads, misread, trusted, self.version, proven_hash
+        )
         self._channel.send(to, CODEC.encode(offer))
 
     def _on_offer(self, sender: ReplicaId, offer: Offer) -> None:
@@ -246,8 +248,9 @@ class Transfer:
             self.samples.hear(offer.reads)
         if self.misread and offer.misread:
             self.misread.learn(offer.misread)
-        if offer.proven <= offer.slot:  # else it may be ALL_PROVEN, which proves nothing
-            self.store.prove(offer.proven, offer.proof if offer.of_trusted().slot == offer.proven else b"")
+        if offer.proven_slot <= offer.slot:  # else it may be ALL_PROVEN, which proves nothing
+            holds_it = offer.of_trusted().slot == offer.proven_slot
+            self.store.prove(offer.proven_slot, offer.proven_hash if holds_it else b"")
         if since is None:
             self._tell((sender,))  # it has just come, and may be in need
         self._news.set()
@@ -302,15 +305,16 @@ class Transfer:
     async def _fetch_for_ever(self) -> None:
         while True:
             self._news.clear()
+            self._note_progress()
             to_keep = self._choice()
             if (choice := to_keep or self._choice_to_borrow()) is None:
                 await self._news.wait()
                 continue
-            (source, offer), drops = choice, self.store.drops
+            (source, offer), bans = choice, self.store.bans
             try:
                 partial = await self._downloader.fetch(source, offer)
                 if to_keep:
-                    await self._keep(partial, drops)
+                    await self._keep(partial, bans)
                 else:
                     self._lend(source, partial)
             except (Misbehaviour, StorageBroken, OSError) as error:
@@ -325,24 +329,26 @@ class Transfer:
         """Return the snapshot that this replica should fetch for itself, if any, and from whom."""
         offers = self._offers().items()
         # A peer without drills trusts all its snapshots. That counts only where there are none here either.
-        drilled = [one for one in offers if one[1].proven != ALL_PROVEN or self.store.proven == ALL_PROVEN]
+        drilled = [one for one in offers if one[1].proven_slot != ALL_PROVEN or self.store.proven_slot == ALL_PROVEN]
         trusted = ((peer, offer.of_trusted()) for peer, offer in drilled)
         reasons = (self._is_needed, self._closes_gap, self._is_useful)
         worth = [
             (peer, offer) for peer, offer in trusted if self._is_sound(offer) and any(why(offer) for why in reasons)
         ]
-        stuck = self._is_stuck()
         if not worth and self._all_have_spoken():
+            stuck = self._is_stuck()
             sound = ((peer, offer) for peer, offer in offers if self._is_sound(offer))
             worth = [one for one in sound if self._is_needed(one[1]) or (stuck and self._closes_gap(one[1]))]
         # A peer's log may start at a snapshot that it took as a last resort.
         proven = [(peer, offer) for peer, offer in worth if self.store.is_proven(offer.snapshot)]
         return self._newest(proven or worth)
 
-    def _is_stuck(self) -> bool:
-        """Say whether this replica has not moved for a while. As long as it does, a peer's log may close the gap."""
+    def _note_progress(self) -> None:
         if self._stands_at != self._reached():
             self._stands_at, self._moved_at = self._reached(), self._loop.time()
+
+    def _is_stuck(self) -> bool:
+        """Say whether this replica has not moved for a while. As long as it does, a peer's log may close the gap."""
         return self._loop.time() - self._moved_at >= limits.SNAPSHOT_HEARD_SECONDS
 
     def _all_have_spoken(self) -> bool:
@@ -364,11 +370,11 @@ class Transfer:
         rested = [(peer, offer) for peer, offer in offers if self._failed_at.get(peer, since) <= since]
         return max(rested, key=lambda one: (one[1].slot, one[0]), default=None)
 
-    async def _keep(self, partial: Partial, drops: int) -> None:
-        """Give it to the store. Raises Misbehaviour if it has escaped a drop since there had been so many `drops`."""
+    async def _keep(self, partial: Partial, bans: int) -> None:
+        """Give it to the store. Raises Misbehaviour if it has escaped a ban since there had been so many `bans`."""
         snapshot = await asyncio.to_thread(self.store.finish, partial)
-        if drops != self.store.drops and self.store.is_dropped(snapshot.index):
-            self.store.drop(snapshot.index, snapshot.index)
+        if bans != self.store.bans and self.store.is_banned(snapshot.index):
+            self.store.ban(snapshot.index, snapshot.index)
             raise Misbehaviour("what it holds may have been undone meanwhile")
 
     def _lend(self, source: ReplicaId, partial: Partial) -> None:
@@ -377,7 +383,7 @@ class Transfer:
             self.give_back()
 
     def _is_sound(self, offer: Offer) -> bool:
-        return not (self.store.is_dropped(offer.index) or offer.snapshot in self.store.doubted)
+        return not (self.store.is_banned(offer.index) or offer.snapshot in self.store.doubted)
 
     def _is_needed(self, offer: Offer) -> bool:
         return self._newest_slot() < self._needed <= offer.slot
@@ -388,12 +394,12 @@ class Transfer:
 
     def _is_useful(self, offer: Offer) -> bool:
         """Say whether it is worth having, though the log leads on without it."""
-        return offer.slot <= self.store.proven and (self._saves_time(offer) or self._allows_trimming(offer))
+        return offer.slot <= self.store.proven_slot and (self._saves_time(offer) or self._allows_trimming(offer))
 
     def _allows_trimming(self, offer: Offer) -> bool:
         """The log is cut only at a snapshot that a drill has tried, which as a rule is not one of this replica's."""
         store, trusted = self.store, self.store.trusted
-        if store.proven == ALL_PROVEN or not store.is_proven(offer.snapshot) or offer.version != self.version:
+        if store.proven_slot == ALL_PROVEN or not store.is_proven(offer.snapshot) or offer.version != self.version:
             return False
         here = max(trusted.slot if trusted else 0, self._ordering.base.slot)
         return here < offer.slot <= self._ordering.status().point and self._ordering.writable
@@ -405,4 +411,4 @@ class Transfer:
 
     def _beats_replay(self, index: Index, size: int, applied: Index) -> bool:
         """As `beats_replay`; but the log is the safer way before a drill has passed, or after a restore has failed."""
-        return self.store.proven > 0 and not self.store.doubted and beats_replay(index, size, applied)
+        return self.store.proven_slot > 0 and not self.store.doubted and beats_replay(index, size, applied)

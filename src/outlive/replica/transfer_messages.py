@@ -13,15 +13,19 @@ NO_SNAPSHOT = (0, 0, 0, b"")
 
 
 class Offer(msgspec.Struct, frozen=True, array_like=True, tag=0):
-    """How far a replica has applied, and its newest snapshot: `snapshot` is its manifest's hash, empty for none."""
+    """How far a replica has applied, and two of its snapshots: the newest, and the `trusted` one.
+
+    `slot`, `index`, `size` and `snapshot` describe the newest; `snapshot` is its manifest's hash, empty for none.
+    `storage.snapshots` has a table of what "proven" and "trusted" mean.
+    """
 
     applied: Index
     slot: Slot
     index: Index
     size: int
     snapshot: bytes
-    proven: Slot
-    """The last that a drill has started a service from, as far as the replica knows."""
+    proven_slot: Slot
+    """Of the last snapshot that has passed a drill, as far as the replica knows. It need not hold that snapshot."""
     full: bool = False
     """Its disk has no room for commands of clients."""
     reads: tuple[bytes, ...] = ()
@@ -31,12 +35,12 @@ class Offer(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """Slot, index, size and hash of its newest snapshot that is proven, or where its log starts."""
     version: str = ""
     """Of its service."""
-    proof: bytes = b""
-    """The hash of `trusted`, if the replica knows that a drill has tried that very snapshot."""
+    proven_hash: bytes = b""
+    """The hash of `trusted` if that is proven. It is empty if `trusted` is merely where the log starts."""
 
     def of_trusted(self) -> Offer:
         """Return the offer of that one."""
-        return Offer(self.applied, *self.trusted, self.proven, version=self.version)
+        return Offer(self.applied, *self.trusted, self.proven_slot, version=self.version)
 
 
 class AskManifest(msgspec.Struct, frozen=True, array_like=True, tag=1):

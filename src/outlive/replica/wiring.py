@@ -208,7 +208,7 @@ class Copy:
     def _drop_snapshots(self, store: SnapshotStore, first: Index, last: Index) -> None:
         """Use no snapshot again whose state is not the same everywhere."""
         first = max(first, self._ordering.base.index + 1)  # or nothing would lead to the present state
-        store.drop(first, last)
+        store.ban(first, last)
         self.recovery.give_up_start(first, last)
 
     def _drop_unproven(self, store: SnapshotStore, first: Index, last: Index) -> None:

@@ -27,8 +27,9 @@ What is known of a snapshot:
     trusted   it is the newest proven one, or else the      slot      the second way    a late peer's first choice
               only one where the log starts
     doubted   the service did not take it back              hash      forgotten         used only as a last resort
+    banned    what it holds was undone, or differs          index     it is gone        neither used nor fetched
 
-Without drills all count as proven: `proven` is ALL_PROVEN then.
+Without drills all count as proven: `proven_slot` is ALL_PROVEN then.
 """
 
 from __future__ import annotations
@@ -271,7 +272,7 @@ class SnapshotStore:
         self._lock = threading.Lock()
         self._held: tuple[Snapshot, ...] = ()
         """Newest first; replaced as a whole, so that it may be read without the lock."""
-        self.proven = ALL_PROVEN
+        self.proven_slot = ALL_PROVEN
         """The slot of the last *proven* snapshot: a drill has started from it, and has come to a peer's state.
 
         It tells whose turn the next drill is, and how far copies were equal. `Drill` sets it to 0; without drills it
@@ -281,13 +282,13 @@ class SnapshotStore:
         self.in_drill: Slot = 0
         """The slot of the snapshot that the last drill here began with."""
         self.log_start: Callable[[], Slot] = lambda: 0
-        """Returns the slot up to which the log is cut. Unlike `proven`, that is still known after a restart."""
+        """Returns the slot up to which the log is cut. Unlike `proven_slot`, that is still known after a restart."""
         self.doubted: frozenset[bytes] = frozenset()
         """Manifest hashes of those that the service did not take back, or never came to serve with."""
-        self.drops = 0
-        """How often some were dropped. One that was being written meanwhile has escaped that."""
-        self._dropped: frozenset[tuple[Index, Index]] = frozenset()
-        """The first and last index of each drop."""
+        self.bans = 0
+        """How often some were banned. One that was being written meanwhile has escaped that."""
+        self._banned: frozenset[tuple[Index, Index]] = frozenset()
+        """The first and last index of each ban."""
         self._pins: dict[bytes, float] = {}
         """Manifest hash -> when a peer last asked for it."""
         self._numbers = itertools.count()
@@ -322,7 +323,7 @@ class SnapshotStore:
 
     def is_proven(self, hash_: bytes) -> bool:
         """Say whether a drill has started a service from the snapshot with that hash, or there are no drills."""
-        return self.proven == ALL_PROVEN or hash_ in self._proofs
+        return self.proven_slot == ALL_PROVEN or hash_ in self._proofs
 
     def newest_sound(self) -> Snapshot | None:
         """Return the newest snapshot after all of it was verified; damaged ones are put aside."""
@@ -373,7 +374,7 @@ class SnapshotStore:
     def prove(self, slot: Slot, hash_: bytes = b"") -> None:
         """Learn that a drill has started a service from a snapshot of a slot; from which one, if the teller has it."""
         with self._lock:
-            self.proven = max(self.proven, slot)
+            self.proven_slot = max(self.proven_slot, slot)
             if hash_ and hash_ not in self._proofs:
                 self._proofs = (hash_, *self._proofs)[:_PROOFS_KEPT]
 
@@ -466,17 +467,17 @@ class SnapshotStore:
         if snapshot.path.exists():
             snapshot.path.rename(self._directory / snapshot.name(DAMAGED))
 
-    def drop(self, first: Index, last: Index) -> None:
+    def ban(self, first: Index, last: Index) -> None:
         """Never use the snapshots from `first` to `last` again: what they hold was undone, or differs among copies."""
-        self.drops += 1
-        self._dropped |= {(first, last)}
+        self.bans += 1
+        self._banned |= {(first, last)}
         for snapshot in self._held:
             if first <= snapshot.index <= last:
                 self.quarantine(snapshot, "what it holds is not the same everywhere, or undone")
 
-    def is_dropped(self, index: Index) -> bool:
-        """Say whether a drop has named an index. A peer that has not read its note may still offer such a snapshot."""
-        return any(first <= index <= last for first, last in self._dropped)
+    def is_banned(self, index: Index) -> bool:
+        """Say whether a ban has named an index. A peer that has not read its note may still offer such a snapshot."""
+        return any(first <= index <= last for first, last in self._banned)
 
     def _prune(self) -> None:
         now = self._clock()
@@ -485,7 +486,7 @@ class SnapshotStore:
         pinned = [one for one in older if one.hash in self._pins][: limits.SNAPSHOTS_PINNED_MAX]
         proven = [one for one in self.held if self.is_proven(one.hash)][:1]
         start = self.log_start()
-        drill_is_open = self.in_drill > max(self.proven, start)
+        drill_is_open = self.in_drill > max(self.proven_slot, start)
         in_drill = [one for one in self.held if drill_is_open and one.slot == self.in_drill]
         first_slot = min((one.slot for one in self._held if one.slot >= start > 0), default=None)
         first = [one for one in self._held if one.slot == first_slot]  # an own one may share it with the proven one
