@@ -39,6 +39,16 @@ def test_writes_are_refused_again_because_of_the_same_command() -> None:
     assert not halts.is_over(4)
 
 
+def test_a_later_halt_because_of_the_same_command_is_widened_to_the_one_that_comes_back() -> None:
+    halts = Halts([])
+    halts.begin(10, Ruling(4, "differs", "body", 2))
+    halts.end(20, 4)
+    halts.begin(23, Ruling(4, "differs", "status", 4))
+    halts.reinstate(20)
+    assert halts.of(20) == halts.of(23) == Ruling(4, "differs", "status", 2)
+    assert (halts.end(30, 4), halts.in_force) == (2, None)
+
+
 def test_a_halt_that_ends_at_once_refuses_nothing() -> None:
     halts = Halts(())
     halts.begin(21, Ruling(7, "differs"))

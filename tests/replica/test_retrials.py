@@ -138,6 +138,17 @@ async def test_copies_that_still_differ_refuse_writes_because_of_the_same_comman
     assert not any(resumed.troubles.values()), "reads go on"
 
 
+async def test_a_retrial_that_fails_is_set_aside_though_writes_are_refused_already(resumed: Three) -> None:
+    """The command has failed in the first replay. No answer to the operator's note could ever be agreed."""
+    views = resumed.views.values()
+    for me in (ONE, TWO):
+        resumed.views[me].disown(2, b"POST /", "status 500, not 200", undone=True)
+    await until(lambda: all(view.rulings.halting for view in views))
+    for me in (ONE, TWO, THREE):
+        execute_anew(resumed, me, b"%d" % me)
+    await until(lambda: all(view.rulings.of(4) and view.agreement.agreed == len(resumed.log) for view in views))
+
+
 @pytest.fixture
 async def undone(tmp_path: Path) -> Three:
     """Return copies that agreed on two commands, of which an operator has undone the first, by the third in the log."""

@@ -21,6 +21,10 @@ class Ruling(NamedTuple):
     since: Index = 0
     """Copies may hold different states after commands from here on; 0 if they do not."""
 
+    def differing_since(self, since: Index) -> Ruling:
+        """Return the same with the earlier of both `since`."""
+        return self._replace(since=min(since or self.since, self.since or since))
+
 
 class _Halt(NamedTuple):
     """Everything from `first` to `last` is set aside."""
@@ -74,9 +78,16 @@ class Halts:
         return min((start for start, last in starts if start <= last), default=FOR_EVER)
 
     def begin(self, first: Index, ruling: Ruling) -> None:
-        """Refuse everything from `first` on, unless that is so already because of the same command."""
+        """Refuse everything from `first` on.
+
+        A command has one halt in force at most. If that starts later, it is widened. Otherwise what lies between would
+        be neither agreed nor set aside, for ever.
+        """
         if not self.is_in_force(ruling.blamed):
             self._all.append(_Halt(first, FOR_EVER, ruling))
+        for place, halt in enumerate(self._all):
+            if halt.is_in_force and halt.ruling.blamed == ruling.blamed and first < halt.first:
+                self._all[place] = _Halt(first, FOR_EVER, halt.ruling.differing_since(ruling.since))
 
     def end(self, at: Index, blamed: Index) -> Index:
         """Have the note at index `at` end what began because of the command at `blamed`.
@@ -89,9 +100,8 @@ class Halts:
             if halt.is_in_force and halt.ruling.blamed == blamed:
                 self._all[place], since = halt._replace(last=at - 1), halt.ruling.since
         for place, halt in enumerate(self._all):
-            if since and halt.is_in_force:
-                earliest = min(since, halt.ruling.since or since)
-                self._all[place] = halt._replace(ruling=halt.ruling._replace(since=earliest))
+            if halt.is_in_force:
+                self._all[place] = halt._replace(ruling=halt.ruling.differing_since(since))
         return since
 
     def ended_by(self, at: Index) -> Ruling | None:
