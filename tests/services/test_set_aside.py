@@ -50,6 +50,19 @@ def test_it_costs_the_others_one_gap(
     assert f"POST {path.partition('?')[0]}" in dead_letters(bank)
 
 
+@pytest.mark.slow
+@pytest.mark.timeout(180)
+def test_one_that_ends_the_sidecar_too_is_set_aside(services: Services) -> None:
+    bank = services.uvicorn("bank")
+    with PersistentClient(bank.urls()) as client:
+        assert client.write("/deposits", {"account": "before", "amount": 1}).status == 201
+        assert client.write("/forecasts", None, 120).code == "set_aside"
+        assert client.write("/deposits", {"account": "after", "amount": 1}).status == 201
+    bank.settled()
+    assert states(bank, "/accounts") == [{"before": 1, "after": 1}] * 3
+    assert "POST /forecasts" in dead_letters(bank)
+
+
 def assert_set_aside(cluster: Cluster, path: str) -> None:
     """Send the request, and again to each replica, as a client does that trusts no answer: all are the same."""
     key = f'"{uuid.uuid4()}"'

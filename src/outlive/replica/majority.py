@@ -35,6 +35,8 @@ from outlive.replica.answers import (
 )
 from outlive.replica.histories import Histories
 from outlive.replica.kept_ledger import KeptLedger, cut_file
+from outlive.replica.last_call import FILE_NAME as LAST_CALL
+from outlive.replica.last_call import Call, LastCall
 from outlive.replica.letters import Letter, letter, request_line
 from outlive.replica.notes import FOR_EVER, LogAhead, Unrepeatable
 from outlive.replica.peers import PeerChannel
@@ -148,6 +150,7 @@ class Majority:
         directory.mkdir(exist_ok=True)
         ledger = KeptLedger(directory / _LEDGER, self.digest_of.kind, first_life=options.first_life)
         self.recalled = Recalled(directory, ledger.last)
+        self.last_call = LastCall(directory, is_kept=not options.first_life)
         self.agreement = Agreement(me, channel, self.ahead, now_ms, ledger, wait=options.wait)
         self.rulings = Rulings(me, ordering, self.ahead, self.agreement, directory / _REPORTS, new_id)
         self.histories = Histories(me, lambda: self.ahead.electorate, self._settled, _parted)
@@ -201,8 +204,14 @@ class Majority:
     def before_sending(self, index: Index) -> None:
         """Take note that the service is about to get a command."""
         self._may_hold = index
+        if self.may_end_sidecar(index):
+            self.last_call.write(Call(index, on_trial=self.rulings.is_suspect(index)))
         if self.agreement.in_contract_state and self.agreement.has_server_error(index):
             self._on_failed_elsewhere(index)
+
+    def may_end_sidecar(self, index: Index) -> bool:
+        """Say whether a command may be what the last sidecar has died of: see `last_call`."""
+        return self.last_call.is_kept and index > self.agreement.agreed
 
     def _on_failed_elsewhere(self, index: Index) -> None:
         """Have a service that keeps its own state count as differing, until it is heard to fail this command too.
@@ -219,6 +228,8 @@ class Majority:
 
     def record(self, index: Index, command: Command, outcome: Outcome, answer: bytes, *, more: bool) -> None:
         """Take this copy's answer at the next index, and its digest; `more` commands follow at once."""
+        if index == self.last_call.call.index:
+            self.last_call.write(Call())
         while self._open and self._open[0].at <= self.agreement.agreed:
             self._open.popleft()
         if len(self._open) < limits.ANSWERS_OPEN_MAX:
@@ -451,6 +462,7 @@ def forget_lost_answers(chosen: Index, voted: Iterable[bytes], directory: Path, 
     index would pass for proof that it has the command.
     """
     (directory / _REPORTS).unlink(missing_ok=True)  # they were promises to replicas that are gone
+    (directory / LAST_CALL).unlink(missing_ok=True)
     cut_file(directory / _LEDGER, AnswerDigest(noise).kind, chosen, voted, functools.partial(mark_stopped, directory))
 
 

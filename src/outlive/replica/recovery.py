@@ -150,6 +150,8 @@ class Recovery:
         """Recover for ever; ends by being cancelled."""
         if self._majority.agreement.forgotten_until is None:
             self._ordering.read_barrier(self._bound_forgotten)
+        if (call := self._majority.last_call.call).index:
+            self._look_into(Interrupted(call.index, call.index, "ended", alone=True, tried=call.on_trial))
         try:
             while True:
                 await self._cycle()
@@ -209,7 +211,8 @@ class Recovery:
         `catching_up`     there is none                 is over      (never in that state)
         `dying`           is a suspect, unless agreed   may begin    counts
 
-        `_distrust_index` has the two exceptions to that distrust.
+        `_distrust_index` has the two exceptions to that distrust. Nothing is awaited between `_why_not_replay` and
+        here, or a trouble of the new service could be thrown away with those of the old one.
         """
         while not self._troubles.empty():
             self._troubles.get_nowait()  # it was about the service that is gone
@@ -284,6 +287,7 @@ class Recovery:
                 continue
             self._rebuilds.reset()
             self.why_rebuilt = ""
+            self._majority.last_call.is_kept = False
             if self._restorer is not None:
                 self._restorer.note_ready(self._majority.agreement.excuses)
             self._awake_at = self._loop.time()
@@ -456,10 +460,13 @@ class Recovery:
             self._agreed_got_no_answer(first, last, alone=alone)
         elif self._majority.serves:  # else it may end at any request, because of its snapshot or of its start
             self._blame_request()
+        self._look_into(Interrupted(first, last, cause, alone))
+
+    def _look_into(self, calls: Interrupted) -> None:
         if self._mode == "contract":
-            self.starter.interrupted = Interrupted(first, last, cause, alone)
+            self.starter.interrupted = calls  # it may have stored them, and will say so
         else:
-            self._majority.rulings.failed(first, cause, alone=alone)
+            self._majority.rulings.failed(calls.first, calls.cause, alone=calls.alone, tried=calls.tried)
 
     def _agreed_got_no_answer(self, first: Index, last: Index, *, alone: bool) -> None:
         """No ruling sets aside what is agreed. But one that got 503 is left out, once it is seen to be the cause.

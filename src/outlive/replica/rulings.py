@@ -32,7 +32,8 @@ What moves a command at one copy:
     anything     it is agreed (`_sweep`)                   done with
 
 Where an earlier life of this copy may have answered it, it goes to `_cannot_report` in place of `_mine`. If nothing
-moves it for long, it is `undecided`.
+moves it for long, it is `undecided`. Only `_mine` outlives the sidecar, and one suspect may (`last_call`). The note
+that ends a retrial is never a suspect, but it is reported and set aside like a command (`_fail_retrial`).
 
 When the copies' answers differ, everything after the command is set aside as well, until an operator resumes: what a
 service does by chance can't be kept the same.
@@ -146,7 +147,9 @@ class Rulings:
         self._cannot_report: set[Index] = set()
         """Commands that failed here too, of which this replica can't say that it never answered them."""
         self._trying: Index = 0
-        """The suspect that was last let in for its trial, until a call fails."""
+        """The suspect that was last let in for its trial, until a call fails.
+
+        It is not reported meanwhile, whatever peers report: a copy must not say "never" of what is at its service."""
         self._held = _Since(0, 0.0)
         """The command this copy stands before."""
         self._next = _Since(0, 0.0)
@@ -271,12 +274,12 @@ class Rulings:
 
     # --- what happened here ------------------------------------------------------------------------------------------
 
-    def failed(self, first: Index, cause: Cause, *, alone: bool = True) -> None:
+    def failed(self, first: Index, cause: Cause, *, alone: bool = True, tried: bool = False) -> None:
         """Learn that the service ended, or was silent for too long, with this command as the first on its way.
 
-        `alone` says that it had nothing else to do.
+        `alone` says that it had nothing else to do, and `tried` that this was its trial under the last sidecar.
         """
-        tried, self._trying = first == self._trying, 0
+        tried, self._trying = tried or first == self._trying, 0
         if first > self._agreement.agreed:
             # It may have been one after that. Tried alone, this one gets through, and then the next is first.
             self._suspects[first] = cause

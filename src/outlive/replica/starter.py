@@ -57,12 +57,13 @@ class LastIndex(msgspec.Struct, frozen=True):
 
 
 class Interrupted(NamedTuple):
-    """The commands that were at a service when it failed; `alone` if it had nothing else to do."""
+    """The commands that were at a service when it failed. The rest is as in `Rulings.failed`."""
 
     first: Index
     last: Index
     cause: Cause
     alone: bool
+    tried: bool = False
 
 
 class Starter:
@@ -200,7 +201,8 @@ class Starter:
         calls, self.interrupted = self.interrupted, None
         believed = min(last, self._majority.wrong.at - 1) if self._majority.wrong.at else last
         if calls is not None and believed < calls.last:
-            self._majority.rulings.failed(max(calls.first, believed + 1), calls.cause, alone=calls.alone)
+            first = max(calls.first, believed + 1)
+            self._majority.rulings.failed(first, calls.cause, alone=calls.alone, tried=calls.tried)
 
     def _is_wrong(self, last: Index, known: Index) -> bool:
         """Say whether a `contract` service, which has executed up to `last`, may hold what the majority does not.

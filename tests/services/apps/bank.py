@@ -4,6 +4,7 @@ uvicorn bank:app
 """
 
 import os
+import signal
 import time
 
 from fastapi import BackgroundTasks, FastAPI
@@ -52,6 +53,12 @@ def print_statement(account: str):
 @app.post("/audits")
 async def audit():
     os._exit(1)  # as a fault in a library written in C ends a process
+
+
+@app.post("/forecasts")
+async def forecast():
+    os.kill(os.getppid(), signal.SIGKILL)  # as the kernel ends all of a container that takes too much memory
+    os._exit(1)
 
 
 @app.post("/interest")
