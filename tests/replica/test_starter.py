@@ -161,6 +161,26 @@ async def test_a_contract_service_found_to_differ_while_it_was_away_does_not_ser
     assert not contract.recovery.ready
 
 
+async def test_a_service_that_stores_commands_and_ends_is_not_made_to_wait_ever_longer(contract: Copy) -> None:
+    """It gets further with each start. A replay of a few such commands would keep all copies down for minutes."""
+    stored = [0]
+
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        stored[0] = int(request.fields.get("log-index", stored[0]))
+        if request.body in (b"", b"4"):
+            writer.write(http(b'{"index": %d}' % stored[0]))
+
+    contract.tiny.answer = respond
+    contract.majority.agreement._skip(3)  # as in a replay
+    contract.deliver(1, 2, 3, 4)
+    contract.run()
+    for index in (1, 2, 3):
+        await until(lambda index=index: stored[0] == index)  # type: ignore[misc]
+        await contract.process.kill()
+    await contract.ready(4)
+    assert contract.process.backoff_resets == 3
+
+
 def hear_of_an_answer(copy: Copy) -> None:
     agreement, copy.recovery.starter.can_be_emptied = copy.majority.agreement, lambda: True
     agreement.answered_by_peer = lambda index: True  # type: ignore[method-assign]  # there is no peer here

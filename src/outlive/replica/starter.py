@@ -200,6 +200,8 @@ class Starter:
         """Have an interrupted command looked into, unless the service has it and is believed: it will get it again."""
         calls, self.interrupted = self.interrupted, None
         believed = min(last, self._majority.wrong.at - 1) if self._majority.wrong.at else last
+        if calls is not None and calls.first <= believed:
+            self._service.reset_backoff()  # it gets further with each start
         if calls is not None and believed < calls.last:
             first = max(calls.first, believed + 1)
             self._majority.rulings.failed(first, calls.cause, alone=calls.alone, tried=calls.tried)
