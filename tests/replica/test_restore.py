@@ -591,3 +591,7 @@ async def test_a_version_that_is_rolled_back_to_prefers_its_own_snapshot_to_one_
     await restorer.confirm(own)
     assert not restorer.unconfirmed
     assert (restorer.failure, restorer.rolled_back) == ("", True), "a failure would have the mended deploy refused"
+    restorer.version = "three"
+    made(store, 15, version="two")
+    with pytest.raises(RestoreFailed, match="it adds /Stock; another version took that snapshot"):
+        await restorer.confirm(new)

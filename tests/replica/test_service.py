@@ -292,13 +292,15 @@ async def test_a_child_that_listens_elsewhere_is_told_of_early(
     assert "have it read HOST and PORT" in logs[0]["hint"]
 
 
-@pytest.mark.parametrize("knows_port", [False, True])
-async def test_a_slow_child_is_advised_to_take_its_port_only_if_its_command_lacks_it(
-    children: Children, monkeypatch: pytest.MonkeyPatch, knows_port: bool
+@pytest.mark.parametrize(("is_told", "was_up"), [(False, False), (True, False), (False, True)])
+async def test_a_slow_child_is_advised_to_take_its_port_only_if_it_may_not_know_it(
+    children: Children, monkeypatch: pytest.MonkeyPatch, is_told: bool, was_up: bool
 ) -> None:
     monkeypatch.setattr(limits, "SERVICE_ELSEWHERE_SECONDS", 0.1)
+    child, knows_port = children.make(DEAF + f" # {children.address}" * is_told), is_told or was_up
+    child._up_at = float(was_up)
     with capture_logs() as logs:
-        starting = asyncio.create_task(children.make(DEAF + f" # {children.address}" * knows_port).start_fresh())
+        starting = asyncio.create_task(child.start_fresh())
         await until(lambda: logs)
         starting.cancel()
         with contextlib.suppress(asyncio.CancelledError):

@@ -44,6 +44,10 @@ UNCONFIRMED_HINT = (
 OLD_VERSION_LACKS = "the version that took this snapshot left state out, so an earlier start is tried"
 ROLLED_BACK = "a later version took this snapshot, so this one starts from its own and executes the writes since"
 LACKS_STATE = "a start from a snapshot changes the answer to %s, and an earlier start does not: mend the export"
+MAY_BE_MENDED = (
+    "another version took that snapshot, so an earlier start is tried: if this one has mended the export, all is well"
+    " once its first drill has passed"
+)
 TWO_VERSIONS_BACK = "the last version's snapshots have failed, and this one is of a version before that"
 
 
@@ -206,14 +210,16 @@ class Restorer:
 
     def _refuse(self, snapshot: Snapshot, doubt: Doubt) -> NoReturn:
         self._pass_over(snapshot)
+        why = doubt.why
         if snapshot.manifest.version != self.version:
             if doubt.lacking:  # no failure of this version, which may have mended that
                 raise PassedOver(f"{OLD_VERSION_LACKS}: {doubt.why}")
             if any(one.manifest.version == self.version for one in self._before(snapshot)):
                 self.rolled_back = True
                 raise PassedOver(f"{ROLLED_BACK}: {doubt.why}")
-        self._note_failure(snapshot, doubt.why)
-        raise RestoreFailed(doubt.why)
+            why += f"; {MAY_BE_MENDED}"
+        self._note_failure(snapshot, why)
+        raise RestoreFailed(why)
 
     def go_back(self, command: Index, request: str) -> bool:
         """Have the next start be an earlier one, since a command keeps getting a wrong answer; False if that is no use.

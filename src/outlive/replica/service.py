@@ -431,7 +431,7 @@ class ChildService:
         if elsewhere := await self._elsewhere(await self._listening()):
             self._tell_not_up(attempt, "", elsewhere)
         elif await listens(self._host, self._port) is False:
-            knows_port = any(str(self._port) in word for word in self._command)
+            knows_port = self._up_at or any(str(self._port) in word for word in self._command)
             hint = "it may only be slow; if that lasts, " + ("see what it waits for" if knows_port else TELL_PORT)
             log.warning("nobody listens on the service's port yet", port=self._port, hint=hint)
 
