@@ -31,6 +31,13 @@ async def test_only_a_restarted_sidecar_keeps_the_call_and_only_until_it_is_answ
     assert left_in(tmp_path / "r1") == Call()
 
 
+async def test_a_trial_that_an_orderly_stop_cuts_short_has_not_failed(tmp_path: Path) -> None:
+    view = Three(tmp_path, 1).views[ONE]
+    view.last_call.write(Call(1, on_trial=True))
+    view.close()
+    assert left_in(tmp_path / "r1") == Call(1)
+
+
 async def test_such_commands_go_to_the_service_alone_until_the_copy_is_ready() -> None:
     """In a pipeline the file would name an innocent one, and each would cost a life."""
     copy, seen = Copy(depth=8), []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import shutil
 from pathlib import Path
 
@@ -432,6 +433,28 @@ async def test_a_copy_that_lost_its_answer_is_asked_again_before_a_failure_count
     await until(lambda: killed.agreement.confirmed == 1)
     await until(lambda: three.views[ONE].agreement.agreed == 1)
     assert (bool(three.troubles[ONE]), three.troubles[THREE]) == (not fails_too, [])
+
+
+async def test_an_operator_decides_if_the_copies_that_are_asked_again_never_answer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They store the command and end, each time. They would be rebuilt for ever, and all writes would wait unnamed."""
+    for name in ("SWEEP_SECONDS", "REST_SECONDS", "UNDECIDED_SECONDS"):
+        monkeypatch.setattr(limits, name, 0.01)
+    three = Three(tmp_path, 1)
+    three.answer(THREE, 1, status=500)
+    await until(lambda: three.views[ONE].agreement.peers_answers(1) and three.views[TWO].agreement.peers_answers(1))
+    for me in (ONE, TWO):
+        view = lose_answer(three, me)
+        await until(functools.partial(three.troubles.get, me))
+        rebuild(three, me)
+        view.before_sending(1)
+        assert view.wrong.at == 1, "or a service that is back before the next word of a peer is believed"
+        rebuild(three, me)
+        view.rulings.failed(1, "ended", tried=True)
+    await until(lambda: not three.views[ONE].rulings.admit(1) and three.views[ONE].rulings.undecided == 1)
+    assert not three.views[ONE].rulings.is_due_for_trial(1)
+    assert len(three.log) == 1, "neither may say that it never answered"
 
 
 async def test_a_refusal_where_most_have_forgotten_costs_no_rebuild(tmp_path: Path) -> None:

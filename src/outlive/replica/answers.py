@@ -32,6 +32,9 @@ UNKNOWN says that there is no answer to hold a copy to. It matches every digest,
     a success that an operator gave up         `excused`                 all copies answer anew (`retrials`)
     an index outside the ledger                `Ledger.get`              a copy that has executed it uncompared is
                                                                          rebuilt (`Agreement._ask`)
+
+A copy that has lost its answer and hears only of failures is rebuilt and asked again. If it gives no answer then
+either, it stands before the command until the others agree, or an operator decides (`Rulings.report`).
 """
 
 from __future__ import annotations

@@ -366,7 +366,7 @@ class Applier:
         rulings = self.majority.rulings
         if command is None or verdict.outcome is not None or rulings.is_suspect(turn.index):
             return False
-        if rulings.is_suspect(self._sent[0].index) or self.majority.may_end_sidecar(turn.index):
+        if rulings.is_suspect(self._sent[0].index) or self.majority.is_call_kept(turn.index):
             return False
         return command.request_id not in self._sent_ids
 

@@ -204,13 +204,16 @@ class Majority:
     def before_sending(self, index: Index) -> None:
         """Take note that the service is about to get a command."""
         self._may_hold = index
-        if self.may_end_sidecar(index):
+        if self.is_call_kept(index):
             self.last_call.write(Call(index, on_trial=self.rulings.is_suspect(index)))
-        if self.agreement.in_contract_state and self.agreement.has_server_error(index):
-            self._on_failed_elsewhere(index)
+        agreement = self.agreement
+        if agreement.in_contract_state:
+            is_asked_again = agreement.given(index) == UNKNOWN and agreement.peers_answers(index)  # all are failures
+            if is_asked_again or agreement.has_server_error(index):
+                self._on_failed_elsewhere(index)
 
-    def may_end_sidecar(self, index: Index) -> bool:
-        """Say whether a command may be what the last sidecar has died of: see `last_call`."""
+    def is_call_kept(self, index: Index) -> bool:
+        """Say whether a command is sent alone, and kept in `last_call`: the last sidecar may have died of it."""
         return self.last_call.is_kept and index > self.agreement.agreed
 
     def _on_failed_elsewhere(self, index: Index) -> None:
@@ -359,6 +362,8 @@ class Majority:
 
     def close(self) -> None:
         """Say nothing more, and have what was said reach the disk."""
+        if self.last_call.call.on_trial:  # a trial that an orderly stop cuts short has not failed
+            self.last_call.write(Call(self.last_call.call.index))
         self.agreement.close()
         self.rulings.close()
 

@@ -450,7 +450,7 @@ class Recovery:
         """Have what was at the service looked into. An answer that is still on its way comes too late.
 
         If reads, passed calls or later commands were there too, a service may have been busy with those: then its
-        silence says nothing of the command.
+        silence says nothing of the command. Call it last: the applier forgets here what was at the service.
         """
         if not self._applier.in_flight:
             return
@@ -490,7 +490,6 @@ class Recovery:
         """Open an inquest if the service ended while it was idle (the index is 0 then), or at an agreed command.
 
         A command that nobody has answered yet becomes a suspect instead.
-        Call it before `_suspect`, which makes the applier forget what was at the service.
         """
         if self._applier.current_index <= self._majority.agreement.agreed:
             self._inquest.service_ended()

@@ -163,7 +163,8 @@ class Rulings:
     def reset(self, sessions: SessionTable) -> None:
         """Another service executes the log, from where `sessions` stands: before a suspect, it has to rest anew.
 
-        And as long as one after the other ends, it is not for want of a decision that nothing is answered.
+        The wait until a command is `undecided` starts over, too. That does not put it off for ever: after a failed
+        trial the copy stands before the command, and is not rebuilt again.
         """
         self._held = self._next = _Since(0, 0.0)
         self._before = _Before({**sessions.letters}, frozenset(sessions.dealt_with), {**sessions.undone})
@@ -301,7 +302,11 @@ class Rulings:
         answer = self._agreement.given(index)
         if index <= self._agreement.agreed or index in self._mine:
             return
-        if answer == UNKNOWN or (answer and cause != "differs"):
+        if answer == UNKNOWN:  # it has told peers that it stored the command, so it can't say "never"
+            if cause != "differs":
+                self._cannot_report.add(index)
+            return
+        if answer and cause != "differs":
             return  # it stands by its answer, and peers are told of that
         if not self._agreement.remembers(index):
             self._cannot_report.add(index)

@@ -12,9 +12,11 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Applier       the moment for a snapshot            Checkpoints
     Agreement     answers that a majority gave         AnswerDesk
     Agreement     a wrong answer, or none agreed       Majority, which tells Recovery or Rulings
+    Agreement     a wrong answer, with no rebuild yet  WrongMark
+    Agreement     a command that has failed at peers   Majority, which marks a `contract` copy that may hold it
     Rulings       a command set aside                  Majority, which tells Recovery
     Rulings       time to ask about a suspect again    Applier, which stands before it
-    Rulings       snapshots that are not the same      Copy, which drops them
+    Rulings       snapshots that are not the same      Copy, which bans them
     Rulings       answers to be given anew             Majority, which tells Recovery and Copy
     Reads         a read that went well                Samples, which Checkpoints and Transfer ask
     Recovery      a service that ends or hangs         FatalReads, which may hold samples back
