@@ -5,10 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.replica.alone import Copy
-from tests.replica.parts import http, raw, until
+from tests.replica.parts import batch_of, command, http, raw, until
 from tests.replica.three import ONE, THREE, TWO, Three
 
+from outlive.replica.answers import NOT_EXECUTED, UNKNOWN
+from outlive.replica.notes import Report, note_command
 from outlive.replica.recalled import FILE_NAME, Recalled
+from outlive.types import Outcome
 
 
 async def test_a_second_restart_does_not_take_the_answers_of_peers_for_its_own(tmp_path: Path) -> None:
@@ -23,6 +26,40 @@ async def test_a_second_restart_does_not_take_the_answers_of_peers_for_its_own(t
     assert again.recalled.until == 0
     again.recalled.release()
     assert three.start(THREE).recalled.until == 2
+
+
+async def test_a_copy_that_has_passed_a_command_by_is_not_taken_to_hold_it_after_a_restart(tmp_path: Path) -> None:
+    """It was working off the writes between the command and its reports. One that can't be emptied would stay down."""
+    three = Three(tmp_path, 2)
+    for view in three.views.values():
+        view.agreement.in_contract_state = True
+        view.rulings.report(1, "ended")
+    await until(lambda: three.views[ONE].rulings.of(1))
+    three.views[ONE].record(1, command(1), Outcome(502, b"", b""), NOT_EXECUTED, more=True)
+    three.answer(ONE, 2)
+    again = three.start(ONE, first_life=False)
+    again.agreement.in_contract_state = True
+    assert not again.rulings.of(1), "the log is read a few slots at a time"
+    await until(lambda: again.rulings.of(1))
+    assert (again.recalled.until, again.wrong.at) == (2, 0)
+
+
+async def test_nor_is_it_if_the_disk_did_not_know_yet_that_the_ruling_is_chosen() -> None:
+    copy = Copy("contract")
+    copy.tiny.answer = raw(http(b'{"index": 2}'))
+    copy.deliver(1, 2)
+    copy.ordering.heard = copy.majority.recalled.until = 2
+    copy.ordering.deliver(batch_of(note_command(Report(1, ONE, b"", "ended"), b"n" * 16, 0, 0)))
+    copy.majority.agreement._adopt(NOT_EXECUTED + UNKNOWN)
+    copy.ordering.quorum = False
+    copy.run()
+    await until(lambda: copy.ordering.barriers_waiting)
+    copy.ordering.heard, copy.ordering.quorum = 3, True
+    copy.ordering.on_delivered()
+    copy.ordering.answer_barriers()
+    await copy.ready(3)
+    assert copy.process.restarts == 0
+    await copy.close()
 
 
 async def test_it_is_kept_until_a_contract_service_has_told_how_far_it_got() -> None:

@@ -436,13 +436,20 @@ class Majority:
         answered, ruling = self.answered(index), self.rulings.of(index)
         if answered is not None and answered.command.method and ruling is not None and ruling.blamed == index:
             self.last_set_aside = letter(index, answered.command, ruling.cause, ruling.differing)
-        agreement = self.agreement
-        # An earlier life got as far as `recalled`. The log is being read, so the ruling stands at `known`.
-        # The ledger alone won't do: a drop takes the answer out of it.
-        passed_before_the_ruling = index <= self.recalled.until < self.ahead.known
-        if agreement.in_contract_state and (passed_before_the_ruling or agreement.has_answer(index)):
-            self.wrong.set(index)  # an earlier life may have executed it, and such a service has kept that
+        if self.agreement.in_contract_state and self._may_have_executed(index):
+            self.wrong.set(index)  # such a service keeps what it did under an earlier sidecar
         self._begin_again(index, SET_ASIDE)
+
+    def _may_have_executed(self, index: Index) -> bool:
+        """Say whether this copy may have executed a command whose ruling is just being read, in any life.
+
+        the ledger has    so this copy
+        an answer         may have
+        NOT_EXECUTED      has passed it by; or has executed it, and was marked when the ledger was changed
+        UNKNOWN           may have, if an earlier life ended between the command and the ruling
+        """
+        ended_between = index <= self.recalled.until < self.ahead.known
+        return self.agreement.has_answer(index) or (ended_between and not self.agreement.was_set_aside(index))
 
     def _on_retrial(self, first: Index, last: Index) -> None:
         if first <= self.ahead.trimmed:

@@ -90,6 +90,8 @@ class Starter:
         """Whether a `contract` service can begin anew without an operator."""
         self._choosing = True
         """The snapshot to begin with is being chosen or restored: another one comes too late for this start."""
+        self._has_asked_peers = False
+        """How far the log is, since this sidecar started."""
         self._mode = mode
         self._service = service
         self._ordering = ordering
@@ -175,13 +177,18 @@ class Starter:
             log.info("a command that the service has failed is not sent again", index=index)
 
     async def _log_reaches(self, last: Index) -> bool:
-        """Wait until the log is known as far as the service; False if a snapshot leads further meanwhile."""
+        """Wait until the log is known as far as the service; False if a snapshot leads further meanwhile.
+
+        After a kill the disk does not know that its last slots are chosen. A ruling may be among them, which the
+        service has obeyed. Without it, the command would be taken as executed, and the service rebuilt for that.
+        """
         order = self._ordering.status
-        if last > order().last_index:
+        if last > order().last_index or not self._has_asked_peers:
             barrier: list[Slot] = []
             self._ordering.read_barrier(barrier.append)
             if not await self._until(lambda: bool(barrier) and barrier[0] <= order().point):
                 return False
+            self._has_asked_peers = True
             self._mark_if_ahead(last, barrier[0])
         return await self._until(lambda: last <= order().last_index and self._majority.ahead.caught_up)
 
