@@ -10,6 +10,8 @@ from tests.e2e.harness import Clusters
 from tests.free_ports import free_port
 from tests.ops.conftest import Outlive
 
+from outlive.ops import health_commands
+
 
 def test_before_a_start_each_problem_has_a_hint(outlive: Outlive) -> None:
     with socket.create_server(("127.0.0.1", port := free_port())):
@@ -37,3 +39,8 @@ def test_a_run_is_awaited_and_checked(outlive: Outlive, home: Path) -> None:
         outlive("resume", "r1", *at)
     finally:
         clusters.stop()
+
+
+def test_the_doctor_says_why_a_replica_is_rebuilt() -> None:
+    row = {"name": "r2", "state": "down", "why_rebuilt": "command 2 (POST /items): body"}
+    assert health_commands._state_of(row).hint == row["why_rebuilt"]

@@ -287,7 +287,7 @@ _NO_SUCH_LETTER = problem(
     404,
     "no_such_letter",
     "No such dead letter, or no such page",
-    "`outlive deadletter list`, or GET /deadletters, has those that this copy has come to",
+    "`outlive deadletter list`, or GET /deadletters, shows those that there are",
 )
 _UNDECIDED = problem(
     409, "undecided", "It is not known yet whether the request was executed", "drop it, which sets it aside, or wait"

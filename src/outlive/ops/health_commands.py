@@ -125,7 +125,7 @@ def _before_start(run: RunConfig) -> list[Finding]:
 
 
 def _state_of(row: view.Row) -> Finding:
-    hint = "its directory is gone" if row.get("lost_directory") else "its log says why"
+    hint = "its directory is gone" if row.get("lost_directory") else row.get("why_rebuilt") or "its log says why"
     return finding(row["name"], row["state"], hint, ok=row["state"] == "ready", otherwise="failure")
 
 
