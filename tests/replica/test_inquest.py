@@ -12,6 +12,7 @@ from tests.replica.alone import Copy
 from tests.replica.parts import Answer, Request, call, hang, http, until
 
 from outlive import limits
+from outlive.replica.halts import Ruling
 from outlive.replica.notes import SetAside
 from outlive.replica.reads import Read, Reads
 from outlive.replica.recovery import READS_HINT
@@ -78,6 +79,19 @@ async def test_a_command_that_ends_the_service_later_is_named_and_can_be_undone(
     await copy.ready(30)
     assert copy.tiny.bodies() == [b"%d" % number for number in range(1, 31) if number != 7]
     assert copy.majority.rulings.fatal is None
+
+
+async def test_it_is_named_though_all_that_follows_is_set_aside(copy: Copy) -> None:
+    """The search would end at such a command as if an operator had dropped it, and begin again after each end."""
+    copy.tiny.answer = ends_later(copy, b"2", 0.03)
+    copy.deliver(1, 2, 3, 4)
+    copy.majority.rulings.halts.begin(3, Ruling(3, "differs"))
+    copy.majority.ahead.on_begin = lambda: None  # or the halt is forgotten, since no note stands for it
+    copy.run()
+    await until(lambda: copy.majority.rulings.fatal, 20)
+    fatal = copy.majority.rulings.fatal
+    assert fatal is not None
+    assert fatal.index == 2
 
 
 async def test_a_service_that_got_the_request_for_nothing_never_serves(copy: Copy) -> None:

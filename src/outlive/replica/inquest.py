@@ -54,14 +54,14 @@ class Inquest:
         self._rulings = applier.majority.rulings
         self._pool = pool
         self._loop = asyncio.get_running_loop()
-        self._good = self._bad = 0
-        """In question are the commands after the first, up to the second."""
+        self._cleared = self._last = 0
+        """In question are the commands after `_cleared`, up to `_last`."""
         self._ends = 0
         """How many lives in a row have ended with those in question: 1 is noted, 2 suspected, more halved or tried."""
         self._tried = 0
-        """How often the service outlived a trial of `good`, and not `bad`, the only one that is left."""
+        """How often the service outlived a trial of `_cleared`, and not `_last`, the only one that is left."""
         self._command: Command | None = None
-        """The one at `bad`, once it is tried."""
+        """The one at `_last`, once it is tried."""
         self._answered: deque[Index] = deque([0])
         """How far the service got, from a moment ago until now."""
 
@@ -78,7 +78,7 @@ class Inquest:
     def begin(self) -> None:
         """Another service is there, and the applier about to start."""
         self.has_sent_no_op = False
-        self._applier.until = self._good if self.open else FOR_EVER
+        self._applier.until = self._cleared if self.open else FOR_EVER
 
     async def watch(self) -> None:
         """Note how far the service gets, for ever; ends by being cancelled."""
@@ -90,66 +90,69 @@ class Inquest:
 
     def service_ended(self) -> None:
         """Learn that the service has ended by itself. What the applier still has at the service counts as seen."""
-        last = self._applier.last_sent
-        since = self._good if self.open else self._answered[0]
-        good, bad = max(self._good, since), min(self._bad, last)
-        if good < bad:
-            if self._bad - self._good == 1 and self._is_narrowing:
+        sent = self._applier.last_sent
+        since = self._cleared if self.open else self._answered[0]
+        cleared, last = max(self._cleared, since), min(self._last, sent)
+        if cleared < last:
+            if self._last - self._cleared == 1 and self._is_narrowing:
                 self._tried = min(self._tried + 1, limits.DEATHS_MAX)
-            self._good, self._bad, self._ends = good, bad, self._ends + 1
+            self._cleared, self._last, self._ends = cleared, last, self._ends + 1
             self._tell()
         elif self.open:
             log.error("the service ends by itself, and no request explains it", hint=INNOCENT_HINT)
             self._close()
         else:
-            self._good, self._bad = since, last
-            self._ends = 1 if since < last else 0  # a service that had been idle leaves nothing in question
+            self._cleared, self._last = since, sent
+            self._ends = 1 if since < sent else 0  # a service that had been idle leaves nothing in question
 
     async def go_on(self) -> None:
         """Have the service outlive one more rest. If it ends, that is told to `service_ended`."""
-        self._good = max(self._good, self._applier.applied)  # a snapshot may lead further
-        if self._good >= self._bad or self._is_dropped():
+        self._cleared = max(self._cleared, self._applier.applied)  # a snapshot may lead further
+        while self._cleared < self._last and self._last_is_set_aside():
+            self._last -= 1  # the service does not get that one, but an earlier one may still be to blame
+        if self._cleared >= self._last:
             self._close()
             return
-        index = self._bad
-        if self._is_narrowing and self._bad - self._good > 1:
-            index = (self._good + self._bad) // 2
+        index = self._last
+        if self._is_narrowing and self._last - self._cleared > 1:
+            index = (self._cleared + self._last) // 2
         elif self._is_narrowing:
             await self._try_without()
         await self._rest(index, limits.REST_SECONDS)
-        self._good = index
+        self._cleared = index
 
     async def _try_without(self) -> None:
         """See that the service lives while it is not sent the command: each time longer, for it may end by time."""
-        await self._rest(self._good, limits.REST_SECONDS * 2**self._tried)
+        await self._rest(self._cleared, limits.REST_SECONDS * 2**self._tried)
         self.has_sent_no_op = True
         self._pool.call(NO_OP, b"OPTIONS", lambda answer: None)
-        await self._rest(self._good, limits.REST_SECONDS)
-        self._command = self._applier.waiting(self._bad)
+        await self._rest(self._cleared, limits.REST_SECONDS)
+        self._command = self._applier.waiting(self._last)
 
     async def _rest(self, place: Index, seconds: float) -> None:
         """Send the service nothing for so long once it has answered up to `place`."""
         self._applier.until = place
         self._applier.advance()
         begin = self._loop.time()
-        while self._loop.time() - begin < seconds and not self._is_dropped():
+        while self._loop.time() - begin < seconds and not self._last_is_set_aside():
             await asyncio.sleep(limits.SWEEP_SECONDS)
             if self._applier.applied < place:
                 begin = self._loop.time()
 
-    def _is_dropped(self) -> bool:
-        return self._rulings.of(self._bad) is not None
+    def _last_is_set_aside(self) -> bool:
+        """Say whether the last command in question is set aside."""
+        return self._rulings.of(self._last) is not None
 
     def _tell(self) -> None:
         if self._tried == limits.DEATHS_MAX and self._command is not None:
-            self._rulings.fatal = letter(self._bad, self._command, "ends later")
-            hint = GUILTY_HINT % self._bad
-            log.error("the service ends soon after a command, each time", index=self._bad, hint=hint)
+            self._rulings.fatal = letter(self._last, self._command, "ends later")
+            hint = GUILTY_HINT % self._last
+            log.error("the service ends soon after a command, each time", index=self._last, hint=hint)
         elif self.open:
-            log.warning("the service may end because of a command", first=self._good + 1, last=self._bad)
+            log.warning("the service may end because of a command", first=self._cleared + 1, last=self._last)
 
     def _close(self) -> None:
         """Nothing is in question any more."""
-        self._good = self._bad = self._ends = self._tried = 0
+        self._cleared = self._last = self._ends = self._tried = 0
         self._rulings.fatal = None
         self._applier.until = FOR_EVER

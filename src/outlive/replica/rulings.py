@@ -164,7 +164,8 @@ class Rulings:
         """Another service executes the log, from where `sessions` stands: before a suspect, it has to rest anew.
 
         The wait until a command is `undecided` starts over, too. That does not put it off for ever: after a failed
-        trial the copy stands before the command, and is not rebuilt again.
+        trial the copy stands before the command, and is not rebuilt again. Only one that has answered the command
+        before keeps trying, for its answer still counts.
         """
         self._held = self._next = _Since(0, 0.0)
         self._before = _Before({**sessions.letters}, frozenset(sessions.dealt_with), {**sessions.undone})
