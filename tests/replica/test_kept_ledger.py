@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from structlog.testing import capture_logs
+from tests.replica.parts import no_room
 
 from outlive.errors import StorageBroken
 from outlive.replica import kept_ledger
@@ -125,6 +126,16 @@ def test_a_failure_is_on_the_disk_before_anybody_is_told(file: Path, monkeypatch
         ledger.keep(0)
     power.cut([file.parent])
     assert held(opened(file)) == (1, digests(1) + SAID_503)
+
+
+def test_a_file_that_is_put_aside_stays_so_after_a_power_cut(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It was settled, so it would pass for all that this copy has answered."""
+    opened(file, first_life=True).settle(0)
+    on_disk: list[str] = []
+    monkeypatch.setattr(kept_ledger, "replace_file", no_room)
+    monkeypatch.setattr(kept_ledger, "fsync_path", lambda path: on_disk.extend(one.name for one in path.iterdir()))
+    opened(file).keep(0)
+    assert on_disk == ["ledger.outdated"]
 
 
 def test_after_a_power_cut_answers_may_be_missing(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:

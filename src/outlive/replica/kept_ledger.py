@@ -124,6 +124,7 @@ class KeptLedger(Ledger):
         try:
             with contextlib.suppress(FileNotFoundError):  # it is aside already, or was never written
                 self._path.replace(self._outdated)
+                fsync_path(self._path.parent)  # or a power cut may bring it back, with a head that says it is whole
         except OSError as error:
             raise StorageBroken(f"{error.strerror} - {self._path}", "mend the disk, or replace this replica") from error
 
