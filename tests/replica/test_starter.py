@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from tests.replica.parts import (
     Answer,
     Request,
     batch_of,
+    call,
     command,
     echo,
     hang,
@@ -28,8 +30,9 @@ from outlive.replica.apply import OUTCOME_FORGOTTEN, Applied
 from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.majority import Trouble
 from outlive.replica.notes import Report, Resume, SetAside, Unrepeatable
+from outlive.replica.reads import Read, Reads
 from outlive.replica.starter import StateMode
-from outlive.types import NOOP, Outcome, ReplicaId
+from outlive.types import NOOP, Outcome, ReadMode, ReplicaId
 
 
 @pytest.fixture(autouse=True)
@@ -448,6 +451,42 @@ async def test_a_service_that_can_not_be_emptied_is_not_sent_again_what_it_has_f
     contract.deliver(3)
     await contract.ready(3)
     assert contract.tiny.bodies() == [b"3"]
+
+
+async def test_nor_what_it_has_failed_after_a_502(contract: Copy) -> None:
+    """That one is sent again, for peers may have stored it before their answers broke off."""
+    stores, faults = saves_its_index(contract), {b"2": 502, b"3": 503}
+
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body in faults:
+            writer.write(http(b"", faults[request.body]))
+        else:
+            await stores(request, writer)
+
+    contract.tiny.answer = respond
+    contract.run()
+    contract.deliver(1, 2, 3)
+    await until(lambda: contract.majority.agreement.confirmed == 3)
+    del faults[b"3"]
+    await contract.process.kill()
+    await until(lambda: contract.process.restarts)
+    contract.deliver(4)
+    await contract.ready(4)
+    assert contract.tiny.bodies() == [b"2", b"4"]
+
+
+async def test_a_read_does_not_bear_the_index_of_a_command_that_is_set_aside(contract: Copy) -> None:
+    """The service may store it. At its next start it would be taken to hold that command."""
+    reads = Reads(contract.ordering, contract.applier, contract.pool, contract.pool, exclusive=True)
+    contract.tiny.answer, contract.applier.until = saves_its_index(contract), 2
+    contract.deliver(1, 2)
+    contract.majority.rulings.tell(Report(2, ReplicaId(1), b"", "ended"))
+    contract.recovery._inquest.begin = lambda: None  # type: ignore[method-assign]  # it would lift `until`
+    contract.run()
+    await until(lambda: contract.applier.applied == 2)
+    reads.take(Read(call(method=b"GET"), ReadMode.STALE, 0, math.inf, lambda reply: None))
+    await until(lambda: contract.tiny.got[-1].line.startswith("GET / "))
+    assert contract.tiny.got[-1].fields["log-index"] == "1"
 
 
 async def test_a_command_that_a_contract_service_took_before_it_died_is_not_repeated(contract: Copy) -> None:

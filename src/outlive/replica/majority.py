@@ -257,7 +257,7 @@ class Majority:
         self._keep_new_failures()
         if index == self._marked_at == self.wrong.at and answer != UNKNOWN and not self.agreement.differs:
             self.mark_sound_until(index)  # no later command is at the service: `contract` allows no pipeline
-        if self.agreement.in_contract_state and status_of(answer) >= 500:
+        if self.agreement.in_contract_state and status_of(answer) >= 500 and index > self.recalled.failed:
             self.recalled.note_failure(index)
         if self.agreement.in_contract_state and surely_failed(answer) and index > self.agreement.agreed:
             self._secure_failure(index)

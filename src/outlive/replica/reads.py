@@ -253,10 +253,17 @@ class Reads:
     def _send(self, read: Read) -> None:
         read.index, read.stretch = self._applier.applied, self._applier.stretch
         self._applier.holds += self._exclusive
-        data = read_bytes(read.call.head, read.index, read.call.body)
+        data = read_bytes(read.call.head, self._index_to_tell(), read.call.body)
         wanted = functools.partial(self._open.__contains__, read)
         sent_at = self._loop.time()
         self._pool.call(data, read.call.method, lambda answer: self._on_answer(read, answer, sent_at), wanted)
+
+    def _index_to_tell(self) -> int:
+        """A `contract` service may store a read's index. That of a command which is set aside would have it rebuilt."""
+        index = self._applier.applied
+        while self._exclusive and self._applier.majority.rulings.of(index):
+            index -= 1
+        return index
 
     def _on_answer(self, read: Read, answer: Answer, sent_at: float) -> None:
         read.index = max(read.index, self._applier.last_sent)  # the service may have shown what it is just doing

@@ -19,7 +19,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable
-from itertools import takewhile
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -168,13 +167,17 @@ class Starter:
     def _leave_out_failures(self, last: Index) -> None:
         """Spare the service the commands right after `last` that it has failed with a 5xx, and stored no index for.
 
-        One may succeed now. No rebuild could take that back, and after a restart all copies would be down.
+        One may succeed now. No rebuild could take that back, and after a restart all copies would be down. A 502 is
+        sent again, for peers may have stored that command before their answers broke off.
         """
         agreement, seen = self._majority.agreement, range(last + 1, self._majority.recalled.failed + 1)
-        no_success = takewhile(lambda index: agreement.is_agreed_failure(index) or agreement.was_set_aside(index), seen)
-        for index, status in agreement.server_errors(last + 1, max(no_success, default=last)).items():
-            agreement.omissions.leave_out(index, status)
-            log.info("a command that the service has failed is not sent again", index=index)
+        errors = agreement.server_errors(last + 1, seen.stop - 1)
+        for index in seen:
+            if not (index in errors or agreement.is_agreed_failure(index) or agreement.was_set_aside(index)):
+                break  # a success that the service lacks: it has lost some of its state
+            if errors.get(index, 502) != 502:
+                agreement.omissions.leave_out(index, errors[index])
+                log.info("a command that the service has failed is not sent again", index=index)
 
     async def _log_reaches(self, last: Index) -> bool:
         """Wait until the log is known as far as the service; False if a snapshot leads further meanwhile.
