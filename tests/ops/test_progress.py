@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
+from tests.replica.copies import Copy, Mesh
+from tests.storage.made import CLUSTER, made
+
 from outlive.ops.progress import Progress, Work, work_of
+from outlive.storage.snapshots import SnapshotStore
 
 
 def lines(*samples: Work | None) -> list[str]:
@@ -21,6 +27,15 @@ def test_a_replay_tells_its_rate_and_the_time_left() -> None:
 def test_work_that_starts_over_or_stands_still_promises_no_time() -> None:
     samples = (work_of(None, applied, 5) for applied in (7, 0, 0))
     assert lines(*samples) == ["", "", "replays the log: 0.0 commands/s, 5 commands left"]
+
+
+async def test_a_fetch_by_a_replica_that_serves_does_not_look_like_a_fault(tmp_path: Path) -> None:
+    transfer, peers = Copy(1, tmp_path, Mesh()).transfer, SnapshotStore(tmp_path / "peer", CLUSTER)
+    transfer._downloader.partial = transfer.store.begin(made(peers, 10).data)
+    assert [work.what for serves in (False, True) if (work := work_of(transfer, 7, 0, serves=serves))] == [
+        "fetches a snapshot",
+        "serves, and meanwhile fetches a peer's snapshot",
+    ]
 
 
 def test_what_is_left_is_never_called_nothing() -> None:

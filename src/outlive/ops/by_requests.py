@@ -96,8 +96,9 @@ class ByRequests:
 
     def work(self) -> Work | None:
         """Return the long work that is under way, if any."""
-        replays = self._copy.recovery.state in ("replaying", "lagging")  # else it waits for its service
-        return work_of(self._copy.transfer, self._copy.applier.applied, self._copy.recovery.lag if replays else 0)
+        copy, recovery = self._copy, self._copy.recovery
+        replays = recovery.state in ("replaying", "lagging")  # else it waits for its service
+        return work_of(copy.transfer, copy.applier.applied, recovery.lag if replays else 0, serves=recovery.ready)
 
     def status(self) -> dict[str, Any]:
         """Return what /status tells of this copy."""

@@ -286,8 +286,8 @@ _IN_A_MOMENT = (409, 503, 504)
 _NO_SUCH_LETTER = problem(
     404,
     "no_such_letter",
-    "No such dead letter, or no such page",
-    "`outlive deadletter list`, or GET /deadletters, shows those that there are",
+    "No such dead letter",
+    "`outlive deadletter list` or GET /deadletters shows them all",
 )
 _UNDECIDED = problem(
     409, "undecided", "It is not known yet whether the request was executed", "drop it, which sets it aside, or wait"

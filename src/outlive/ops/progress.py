@@ -32,11 +32,12 @@ class Work(NamedTuple):
     """0 if that is not known."""
 
 
-def work_of(transfer: Transfer | None, applied: int, behind: int) -> Work | None:
-    """Return the work that holds a replica up the most."""
+def work_of(transfer: Transfer | None, applied: int, behind: int, *, serves: bool = False) -> Work | None:
+    """Return the work that holds a replica up the most. One that `serves` fetches only for a drill, or to trim."""
     if transfer is not None:
         if missing := transfer.statistics().chunks_missing * limits.SNAPSHOT_CHUNK_BYTES / MIB:
-            return Work("fetches a snapshot", "MiB", -missing, missing)
+            what = "serves, and meanwhile fetches a peer's snapshot" if serves else "fetches a snapshot"
+            return Work(what, "MiB", -missing, missing)
         if written := transfer.store.written:
             expected = max((snapshot.size for snapshot in transfer.store.held), default=0)
             return Work("takes a snapshot", "MiB", written / MIB, max(0, expected - written) / MIB)

@@ -329,6 +329,11 @@ class RunDirectory:
                 "first mend only the export of that version, run it with --keep-log, and write once (if writes are"
                 " refused, drop the dead letter before); it gets back what the log still holds"
             )
+            if found.version != cluster.versions[0].digest:
+                mend = (
+                    "an earlier version took those; if the last one has mended the export, run it once more, write"
+                    " once, and end it with `outlive stop`"
+                )
             raise IdentityRefused(
                 f"{change}, and the snapshots leave state out: {not_taken_back(found.read).why} - {self.path}",
                 f"if this version answers the requests since alike, add --keep-log; {way_back}" if way_back else mend,
