@@ -27,6 +27,7 @@ from outlive import limits
 from outlive.errors import Misuse
 from outlive.replica.answers import UNKNOWN, AnswerDigest, WrongAnswer, to_request
 from outlive.replica.apply import OUTCOME_FORGOTTEN, Applied
+from outlive.replica.halts import Ruling
 from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.majority import Trouble
 from outlive.replica.notes import Report, Resume, SetAside, Unrepeatable
@@ -487,6 +488,19 @@ async def test_a_read_does_not_bear_the_index_of_a_command_that_is_set_aside(con
     reads.take(Read(call(method=b"GET"), ReadMode.STALE, 0, math.inf, lambda reply: None))
     await until(lambda: contract.tiny.got[-1].line.startswith("GET / "))
     assert contract.tiny.got[-1].fields["log-index"] == "1"
+
+
+async def test_but_it_does_if_the_service_has_executed_that_command(contract: Copy) -> None:
+    """A lower index would pass for proof that it has not, and the copy would keep the write in silence."""
+    reads = Reads(contract.ordering, contract.applier, contract.pool, contract.pool, exclusive=True)
+    contract.tiny.answer = saves_its_index(contract)
+    contract.deliver(1, 2)
+    contract.run()
+    await contract.ready(2)
+    contract.majority.rulings.halts.begin(2, Ruling(2, "differs"))  # as just before the rebuild
+    reads.take(Read(call(method=b"GET"), ReadMode.STALE, 0, math.inf, lambda reply: None))
+    await until(lambda: contract.tiny.got[-1].line.startswith("GET / "))
+    assert contract.tiny.got[-1].fields["log-index"] == "2"
 
 
 async def test_a_command_that_a_contract_service_took_before_it_died_is_not_repeated(contract: Copy) -> None:

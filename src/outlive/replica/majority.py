@@ -159,7 +159,7 @@ class Majority:
         self.wrong = WrongMark(directory)
         self._marked_at: Index = 0
         """The last command for which `wrong` was set until its answer is heard."""
-        self._may_hold: Index = FOR_EVER
+        self.may_hold: Index = FOR_EVER
         """The last command that a service which keeps its own state may have stored."""
         self._loop = asyncio.get_running_loop()
         self._stood_at = self._loop.time()
@@ -203,7 +203,7 @@ class Majority:
 
     def before_sending(self, index: Index) -> None:
         """Take note that the service is about to get a command."""
-        self._may_hold = index
+        self.may_hold = index
         if self.is_call_kept(index):
             self.last_call.write(Call(index, on_trial=self.rulings.is_suspect(index)))
         agreement = self.agreement
@@ -221,7 +221,7 @@ class Majority:
 
         It may store the command and be ended before its answer is heard. Its last index would not tell.
         """
-        if not self.agreement.in_contract_state or index > self._may_hold:
+        if not self.agreement.in_contract_state or index > self.may_hold:
             return
         if not self.wrong.at:
             self._marked_at = index
@@ -422,7 +422,7 @@ class Majority:
 
     def mark_sound_until(self, last: Index) -> None:
         """Take note that the service holds the commands up to `last`, and nothing else."""
-        self._may_hold = last
+        self.may_hold = last
         self.wrong.clear()
 
     def _on_split(self, index: Index) -> None:

@@ -259,9 +259,13 @@ class Reads:
         self._pool.call(data, read.call.method, lambda answer: self._on_answer(read, answer, sent_at), wanted)
 
     def _index_to_tell(self) -> int:
-        """A `contract` service may store a read's index. That of a command which is set aside would have it rebuilt."""
-        index = self._applier.applied
-        while self._exclusive and self._applier.majority.rulings.of(index):
+        """Return what is applied, less the commands at its end that a `contract` service was spared.
+
+        It may store a read's index. With that of a command which is set aside, it would be rebuilt for nothing. But
+        with one below a command that it has got, it would keep that command in silence.
+        """
+        index, majority = self._applier.applied, self._applier.majority
+        while self._exclusive and index > majority.may_hold and majority.rulings.of(index):
             index -= 1
         return index
 
