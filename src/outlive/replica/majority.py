@@ -460,7 +460,7 @@ class Majority:
     def _begin_again(self, index: Index, why: str) -> None:
         """Have this copy rebuilt, if it may have executed the command at `index`."""
         if self.last_sent() >= index:
-            # Its earlier answers are still compared, and `wrong` is never later than the first that differs.
+            # Its earlier answers are still compared: `Agreement._adopt` finds the one to `index`, and marks that.
             # If `executed` is 0 this marks nothing, and need not: `record` refuses an answer to what is set aside.
             self.agreement.stop_counting()
             self.on_rebuild(Trouble(index, why))

@@ -74,7 +74,7 @@ class Peer:
 
     def __init__(self, message: Answers, heard_at: float, *, same_kind: bool) -> None:
         self.same_kind = same_kind
-        """It leaves out the same fields; else those are not compared, so that the setting can be changed in turn."""
+        """It leaves out the same fields; else no field is compared, or a mistake in one list would stop all writes."""
         self.told = Ledger(message.first, message.digests if same_kind else without_fields(message.digests))
         self.agreed = message.agreed
         self.has_other_log = False
