@@ -138,6 +138,17 @@ def test_a_file_that_is_put_aside_stays_so_after_a_power_cut(file: Path, monkeyp
     assert on_disk == ["ledger.outdated"]
 
 
+def test_no_answer_is_told_while_the_disk_may_not_know_that(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    opened(file, first_life=True).settle(0)
+    for name in ("replace_file", "fsync_path"):
+        monkeypatch.setattr(kept_ledger, name, no_room)
+    (ledger := opened(file)).keep(0)
+    assert ledger.urgent
+    monkeypatch.undo()
+    ledger.keep(0)
+    assert not ledger.urgent
+
+
 def test_after_a_power_cut_answers_may_be_missing(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ledger = opened(file, first_life=True)
     ledger.put(1, digests(1))

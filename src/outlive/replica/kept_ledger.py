@@ -14,7 +14,6 @@ the request would succeed then, and could take the place of a write that was ans
 
 from __future__ import annotations
 
-import contextlib
 import os
 import struct
 from collections.abc import Callable, Iterable
@@ -122,11 +121,15 @@ class KeptLedger(Ledger):
     def _put_aside(self) -> None:
         """Raises StorageBroken if even that fails: the next start would take the file for all that was answered."""
         try:
-            with contextlib.suppress(FileNotFoundError):  # it is aside already, or was never written
-                self._path.replace(self._outdated)
-                fsync_path(self._path.parent)  # or a power cut may bring it back, with a head that says it is whole
+            self._path.replace(self._outdated)
+        except FileNotFoundError:
+            return  # it is aside already, or was never written
         except OSError as error:
             raise StorageBroken(f"{error.strerror} - {self._path}", "mend the disk, or replace this replica") from error
+        try:
+            fsync_path(self._path.parent)  # or a power cut may bring it back, with a head that says it is whole
+        except OSError:
+            self.urgent = True  # so no new answer is told until the file can be written again
 
     def mark(self, agreed: Index) -> None:
         """As `keep`, but write `agreed` for its own sake. A rescue keeps only the digests up to there."""
