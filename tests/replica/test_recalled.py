@@ -9,6 +9,8 @@ from tests.replica.parts import batch_of, command, http, raw, until
 from tests.replica.three import ONE, THREE, TWO, Three
 
 from outlive.replica.answers import NOT_EXECUTED, UNKNOWN
+from outlive.replica.apply import OUTCOME_FORGOTTEN
+from outlive.replica.majority import SET_ASIDE
 from outlive.replica.notes import Report, note_command
 from outlive.replica.recalled import FILE_NAME, Recalled
 from outlive.types import Outcome
@@ -60,6 +62,18 @@ async def test_nor_is_it_if_the_disk_did_not_know_yet_that_the_ruling_is_chosen(
     await copy.ready(3)
     assert copy.process.restarts == 0
     await copy.close()
+
+
+async def test_a_copy_that_has_stored_what_peers_say_is_set_aside_is_marked_at_once(tmp_path: Path) -> None:
+    """Its log lacks the reports yet. After a restart its ledger would say that it had passed the command by."""
+    three = Three(tmp_path, 1)
+    late = three.views[THREE]
+    late.agreement.in_contract_state, three.orderings[THREE].heard = True, 1
+    for me in (ONE, TWO):
+        three.views[me].rulings.report(1, "ended")
+    await until(lambda: late.agreement.was_set_aside(1))
+    late.record(1, command(1), OUTCOME_FORGOTTEN, UNKNOWN, more=False)
+    assert [(trouble.at, trouble.why) for trouble in three.troubles[THREE]] == [(1, SET_ASIDE)]
 
 
 async def test_it_is_kept_until_a_contract_service_has_told_how_far_it_got() -> None:

@@ -287,7 +287,7 @@ _NO_SUCH_LETTER = problem(
     404,
     "no_such_letter",
     "No such dead letter",
-    "`outlive deadletter list` or GET /deadletters shows them all",
+    "`outlive deadletter list` or GET /deadletters shows them; a copy that is catching up knows only the older ones",
 )
 _UNDECIDED = problem(
     409, "undecided", "It is not known yet whether the request was executed", "drop it, which sets it aside, or wait"

@@ -189,16 +189,16 @@ class Agreement:
             return
         if digest == NOT_EXECUTED and index > self.agreed and self.has_answer(index):
             self._ledger.cut(index - 1)  # what followed is answered anew
-        was_forgotten = index > self.agreed and self._ledger.get(index) == UNKNOWN
-        if index > self._ledger.last or (was_forgotten and digest != UNKNOWN):
+        kept = self._ledger.get(index)
+        if index > self._ledger.last or (index > self.agreed and kept == UNKNOWN and digest != UNKNOWN):
             self._ledger.put(index, digest)
             if self.in_contract_state:
                 self._ledger.keep(self.agreed)
             self._flush_soon(more=more)
-        elif not matching_count(digest, self._ledger.get(index)) or self._has_to_retry(index, digest):
-            self._found_wrong(WrongAnswer(index, digest, self._ledger.get(index)))
+        elif not count_until_set_aside(digest, kept, matching_count(digest, kept)) or self._has_to_retry(index, digest):
+            self._found_wrong(WrongAnswer(index, digest, kept))
         else:
-            self._note_answer(index, digest, self._ledger.get(index))
+            self._note_answer(index, digest, kept)
 
     def _has_to_retry(self, index: Index, digest: bytes) -> bool:
         """Say whether this is the first 5xx here at a command whose answer most copies have forgotten.

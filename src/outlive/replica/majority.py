@@ -445,7 +445,7 @@ class Majority:
 
         the ledger has    so this copy
         an answer         may have
-        NOT_EXECUTED      has passed it by; or has executed it, and was marked when the ledger was changed
+        NOT_EXECUTED      has passed it by; or has executed it, and was marked once it knew of both
         UNKNOWN           may have, if an earlier life ended between the command and the ruling
         """
         ended_between = index <= self.recalled.until < self.ahead.known
