@@ -13,6 +13,7 @@ from tests.replica.parts import Answer, Request, call, hang, http, until
 
 from outlive import limits
 from outlive.replica.halts import Ruling
+from outlive.replica.inquest import Inquest
 from outlive.replica.notes import SetAside
 from outlive.replica.reads import Read, Reads
 from outlive.replica.recovery import READS_HINT
@@ -92,6 +93,18 @@ async def test_it_is_named_though_all_that_follows_is_set_aside(copy: Copy) -> N
     fatal = copy.majority.rulings.fatal
     assert fatal is not None
     assert fatal.index == 2
+
+
+async def test_a_ruling_on_another_command_cuts_no_rest_short(copy: Copy) -> None:
+    """The commands before it would be cleared untested."""
+    inquest, loop = Inquest(copy.applier, copy.pool), asyncio.get_running_loop()
+    copy.deliver(1, 2, 3, 4)
+    copy.run()
+    await copy.ready(4)
+    inquest._last, began_at = 4, loop.time()
+    copy.majority.rulings.halts.begin(4, Ruling(4, "differs"))
+    await inquest._rest(2, limits.REST_SECONDS)
+    assert loop.time() - began_at >= limits.REST_SECONDS
 
 
 async def test_a_service_that_got_the_request_for_nothing_never_serves(copy: Copy) -> None:

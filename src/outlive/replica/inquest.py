@@ -108,7 +108,7 @@ class Inquest:
     async def go_on(self) -> None:
         """Have the service outlive one more rest. If it ends, that is told to `service_ended`."""
         self._cleared = max(self._cleared, self._applier.applied)  # a snapshot may lead further
-        while self._cleared < self._last and self._last_is_set_aside():
+        while self._cleared < self._last and self._rulings.of(self._last):
             self._last -= 1  # the service does not get that one, but an earlier one may still be to blame
         if self._cleared >= self._last:
             self._close()
@@ -134,14 +134,14 @@ class Inquest:
         self._applier.until = place
         self._applier.advance()
         begin = self._loop.time()
-        while self._loop.time() - begin < seconds and not self._last_is_set_aside():
+        while self._loop.time() - begin < seconds and not self._is_dropped():
             await asyncio.sleep(limits.SWEEP_SECONDS)
             if self._applier.applied < place:
                 begin = self._loop.time()
 
-    def _last_is_set_aside(self) -> bool:
-        """Say whether the last command in question is set aside."""
-        return self._rulings.of(self._last) is not None
+    def _is_dropped(self) -> bool:
+        """Say whether a single command is left in question, and that one is set aside."""
+        return self._last - self._cleared == 1 and self._rulings.of(self._last) is not None
 
     def _tell(self) -> None:
         if self._tried == limits.DEATHS_MAX and self._command is not None:

@@ -208,7 +208,8 @@ class Majority:
             self.last_call.write(Call(index, on_trial=self.rulings.is_suspect(index)))
         agreement = self.agreement
         if agreement.in_contract_state:
-            is_asked_again = agreement.given(index) == UNKNOWN and agreement.peers_answers(index)  # all are failures
+            # It goes with a peer's success as soon as that is due. So what peers have told is a failure, as a rule.
+            is_asked_again = agreement.given(index) == UNKNOWN and agreement.peers_answers(index)
             if is_asked_again or agreement.has_server_error(index):
                 self._on_failed_elsewhere(index)
 
