@@ -142,6 +142,7 @@ async def test_a_snapshot_that_no_drill_has_compared_is_not_taken_where_one_has(
     proven = max(copy.ordering.base.slot for copy in cluster.up.values())
     late = behind(cluster, 3)
     late.run()
+    await until(lambda: len(late.transfer.live()) == 2)  # or it takes the first peer's proven one, which may be older
     late.ordering.on_snapshot_needed(proven)
     await late.ready(60)
     assert late.recovery.starter.began_with == proven
