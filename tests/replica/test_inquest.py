@@ -126,6 +126,23 @@ async def test_a_service_that_got_the_request_for_nothing_never_serves(copy: Cop
     assert len(copy.process.lives) > probed[-1]
 
 
+async def test_no_command_follows_the_request_for_nothing(copy: Copy) -> None:
+    """A service that takes it for a write would answer otherwise, and all writes would be refused for that."""
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(http(b"%d" % len(copy.tiny.got)))
+        if request.body and len(copy.process.lives) <= 3:
+            end_later(copy, 0.05)
+
+    copy.tiny.answer = answer
+    copy.deliver(1)
+    copy.run()
+    await begins(copy, 4)
+    await until(lambda: copy.recovery.ready or copy.majority.rulings.halting)
+    assert copy.majority.rulings.halting is None
+    assert len(copy.process.lives) == 5
+
+
 async def test_a_command_is_named_after_which_the_service_ends_in_good_order(copy: Copy) -> None:
     """It stops listening first, so the next command is refused before the end shows."""
 

@@ -9,10 +9,10 @@ do. Only a rest gives that, a time in which the service is sent nothing:
     suspected   it ended again, with some of the same commands in question: it rests after the last of them. Most often
                 it lives, and all are cleared
     halved      it did not: it rests after the middle one, and so on, until one command is left
-    tried       it rests before that command, ever longer, and is sent a request that asks for nothing. If it lives
-                until it gets the command, and ends then, DEATHS_MAX times in a row, that command is to blame
-
-What ends after some time, or after so many requests, does not come through the last of these.
+    probed      in place of that command it is sent a request that asks for nothing. A service that ends after so many
+                requests ends now. One that lives is rebuilt, since a handler may have taken the probe for a write
+    tried       it rests before that command, ever longer, in case it ends after some time. If it lives until it gets
+                the command, and ends then, DEATHS_MAX times in a row, that command is to blame
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Inquest:
 
     def __init__(self, applier: Applier, pool: Upstream) -> None:
         self.has_sent_no_op = False
-        """To the present service. A handler may have taken that for a write, so this service must not serve."""
+        """To the present service. A handler may have taken that for a write, so it must get no other request."""
         self._applier = applier
         self._rulings = applier.majority.rulings
         self._pool = pool
@@ -57,7 +57,9 @@ class Inquest:
         self._cleared = self._last = 0
         """In question are the commands after `_cleared`, up to `_last`."""
         self._ends = 0
-        """How many lives in a row have ended with those in question: 1 is noted, 2 suspected, more halved or tried."""
+        """How many lives in a row have ended with those in question: 1 is noted, 2 suspected, more the later steps."""
+        self._probed: Index = 0
+        """The command in whose place the service has outlived a probe."""
         self._tried = 0
         """How often the service outlived a trial of `_cleared`, and not `_last`, the only one that is left."""
         self._command: Command | None = None
@@ -117,17 +119,19 @@ class Inquest:
         if self._is_narrowing and self._last - self._cleared > 1:
             index = (self._cleared + self._last) // 2
         elif self._is_narrowing:
-            await self._try_without()
+            await self._rest(self._cleared, limits.REST_SECONDS * 2**self._tried)
+            if self._probed != self._last:
+                await self._probe()
+                return
+            self._command = self._applier.waiting(self._last)
         await self._rest(index, limits.REST_SECONDS)
         self._cleared = index
 
-    async def _try_without(self) -> None:
-        """See that the service lives while it is not sent the command: each time longer, for it may end by time."""
-        await self._rest(self._cleared, limits.REST_SECONDS * 2**self._tried)
+    async def _probe(self) -> None:
         self.has_sent_no_op = True
         self._pool.call(NO_OP, b"OPTIONS", lambda answer: None)
         await self._rest(self._cleared, limits.REST_SECONDS)
-        self._command = self._applier.waiting(self._last)
+        self._probed = self._last
 
     async def _rest(self, place: Index, seconds: float) -> None:
         """Send the service nothing for so long once it has answered up to `place`."""
@@ -153,6 +157,6 @@ class Inquest:
 
     def _close(self) -> None:
         """Nothing is in question any more."""
-        self._cleared = self._last = self._ends = self._tried = 0
+        self._cleared = self._last = self._ends = self._probed = self._tried = 0
         self._rulings.fatal = None
         self._applier.until = FOR_EVER

@@ -336,6 +336,7 @@ class Majority:
             503: it has served a command, or is not young     `serves`, `_stood_at`; not if the answer may be forgotten
             another 5xx: it is not young, or not `in_doubt`   that is, no earlier life may have had success with it
 
+        A service is young for WARM_UP_SECONDS from its start, and the pause before its first command counts as well.
         A 503 for a success that a drop has given up gets all its tries in any case, or that write would be lost too.
         """
         if self.had_time_to_load or self.agreement.said_503(index):

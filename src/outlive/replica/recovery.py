@@ -208,7 +208,7 @@ class Recovery:
         `overtaken`       is sent again, if not held    no           counts
         `failing`         see `_unbearable_failure`     if it ended  is distrusted if it lives
         `hanging`         is sent again                 no           is distrusted
-        `catching_up`     there is none                 is over      (never in that state)
+        `catching_up`     there is none                 has probed   (such a service is not rebuilt for a probe)
         `dying`           is a suspect, unless agreed   may begin    counts
 
         `_distrust_index` has the two exceptions to that distrust. Nothing is awaited between `_why_not_replay` and
@@ -269,15 +269,15 @@ class Recovery:
     async def _catch_up(self) -> str:
         """Become ready once this copy is level with the others, and again each time that it fell behind.
 
-        Returns why, if an inquest has left the service unfit. A `contract` one would keep its state anyway.
+        Returns why to rebuild it, if an inquest has probed the service. A `contract` one would keep its state anyway.
         """
         while self._inquest.open:
             await self._inquest.go_on()
             self._reset_restore_counts()
-        if self._inquest.has_sent_no_op and self._mode != "contract":
-            self._applier.stop()
-            self._blame_request()
-            return "it was sent a request that no other copy got"
+            if self._inquest.has_sent_no_op and self._mode != "contract":
+                self._applier.stop()
+                self._blame_request()
+                return "it was sent a request that no other copy got"
         self._applier.advance()
         while True:
             while not await self._is_level():

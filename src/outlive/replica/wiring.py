@@ -26,9 +26,9 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
 
 Nobody tells AnswerDesk that the service is gone. It sees that `Applier.stretch` has grown, and forgets its answers.
 
-Questions are set the same way. The lane asks Majority whether to be `patient` with a command that a peer has executed.
-Rulings asks Reads whether the service `is_reading`, before it lets a suspect in. Two questions take real
-directories and processes, so `ops/compose.py` sets them: `Starter.can_be_emptied` and `Checkpoints.has_new_worker`.
+Questions are set the same way. Rulings asks Reads whether the service `is_reading`, before it lets a suspect in.
+Two questions take real directories and processes, so `ops/compose.py` sets them: `Starter.can_be_emptied` and
+`Checkpoints.has_new_worker`. Applier sets one itself: the lane asks Agreement whether to be `patient` with a command.
 
 The sidecar builds a `Copy` over real sockets, disks and processes; the simulator builds the same over modelled ones.
 """
