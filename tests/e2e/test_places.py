@@ -103,7 +103,7 @@ def test_another_version_does_not_execute_what_the_old_one_answered(clusters: Cl
         "error: app.py changed since the log here was last used, and what was asked since (commands: 1) would be"
         f" executed again by other rules: answered writes could vanish - {cluster.data_dir} - if it answers and"
         " stores them alike, failed ones too, add --keep-log; else have the old version take a last snapshot"
-        " (docs/operations.md, A deploy, also if it has no snapshots yet); --fresh drops them"
+        " (docs/new-version.md); --fresh drops them"
     )
     anew = clusters.start(command, "--fresh", project=project)
     assert kept(anew) == [[]] * 3

@@ -427,6 +427,18 @@ def test_a_rollback_that_is_refused_is_told_of_its_own_ways_out(tmp_path: Path) 
         directory.admit(cluster, Version(["three"], {}))
 
 
+def test_a_deploy_that_one_replica_holds_up_names_it_and_the_way_out(tmp_path: Path) -> None:
+    """A replica that has lost its disk never takes a last snapshot, however often the old version is run."""
+    directory = RunDirectory(tmp_path)
+    cluster = directory.admit(directory.cluster(2, "sync", "raft"), Version(["one"], {}))
+    first, _ = directory.stopped(cluster)
+    with closing(LmdbStore(*first)) as store:
+        store.commit([Persist(1, BALLOT, [(1, value(1))], 1)])
+    made(SnapshotStore(first.directory / "snapshots", cluster.cluster), 1, cluster=cluster.cluster)
+    with pytest.raises(IdentityRefused, match=r"r2 has no sound snapshot.*`outlive members replace r2`"):
+        directory.admit(cluster, Version(["two"], {}))
+
+
 def test_the_way_back_is_on_the_disk_before_the_log_is_dropped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     directory, synced, unsynced = RunDirectory(tmp_path), set[Path](), list[set[Path]]()
     cluster, kept = with_a_snapshot(directory, Version(["one"], {})), tmp_path / "before-1"

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from structlog.testing import capture_logs
 from tests.replica.copies import Copy, Mesh, bodies
 from tests.replica.parts import Request, batch_of, call, command, no_room, until
 
@@ -347,7 +348,9 @@ async def test_the_last_one_stands_for_the_whole_log(copy: Copy, monkeypatch: py
     await copy.checkpoints.take_last(lambda: copy.applier.applied == 13)
     assert copy.store.held[0].index == 13
     copy.deliver(14)
-    await copy.checkpoints.take_last(lambda: True)
+    with capture_logs() as logs:
+        await copy.checkpoints.take_last(lambda: True)
+    assert [(one["event"], one["index"]) for one in logs] == [("the last snapshot holds all writes", 13)]
     assert (copy.applier.applied, copy.store.held[0].index) == (13, 13), "what comes later is for the next start"
     assert copy.checkpoints.statistics().taken == 2
 

@@ -359,6 +359,15 @@ async def test_who_bears_a_key_does_not_wait_for_a_copy_that_is_rebuilt(copy: Co
     assert code(await answer(plain)) == "outcome_unknown"
 
 
+async def test_nobody_waits_for_a_copy_that_has_given_up(copy: Copy) -> None:
+    never_agreed(copy)
+    plain = copy.submit(b"one", seconds=600)
+    await until(lambda: copy.applier.applied == 1)
+    copy.ready = False
+    copy.majority.disown(1, b"POST / HTTP/1.1\r\n", "the body")
+    assert code(await answer(plain)) == "outcome_unknown"
+
+
 def never_agreed(copy: Copy) -> None:
     """Leave this copy without a majority that answers."""
     copy.majority.agreement._count = lambda first, last: b""  # type: ignore[method-assign]

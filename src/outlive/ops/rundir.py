@@ -365,8 +365,14 @@ class RunDirectory:
         """Raise IdentityRefused unless snapshots stand for all of the log."""
         replicas = self.stopped(cluster)
         if requests := requests_at_stake(replicas):
-            bare = [replica.name for replica in replicas if not replica.snapshot()]
-            change += f", {' and '.join(bare)} has no sound snapshot" if 0 < len(bare) < len(replicas) else ""
+            if 0 < len(bare := [one.name for one in replicas if not one.snapshot()]) < len(replicas):
+                raise IdentityRefused(
+                    f"{change}, and {' and '.join(bare)} has no sound snapshot, so it would execute the log by other"
+                    f" rules: answered writes could vanish - {self.path}",
+                    "run the last version, wait until all replicas are ready, and end it with `outlive stop`; if"
+                    f" {bare[0]} does not come up, use `outlive members replace {bare[0]}` meanwhile; or add"
+                    " --keep-log, if this version answers and stores all requests alike",
+                )
             left = self._left_by(cluster, version.digest)
             rollback = (
                 "this is a rollback: if this version answers and stores alike what the last one has executed, add"
@@ -375,7 +381,7 @@ class RunDirectory:
             )
             deploy = (
                 "if it answers and stores them alike, failed ones too, add --keep-log; else have the old version take a"
-                " last snapshot (docs/operations.md, A deploy, also if it has no snapshots yet); --fresh drops them"
+                " last snapshot (docs/new-version.md); --fresh drops them"
             )
             raise IdentityRefused(
                 f"{change}, and what was asked since (commands: {requests}) would be executed again by other rules:"

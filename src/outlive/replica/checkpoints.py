@@ -174,10 +174,16 @@ class Checkpoints:
         self._applier.holds += 1  # what is ordered from now on is for the next start
         if self._halted:
             log.warning("no last snapshot is taken, since writes are refused", hint="a deploy needs one: drop first")
-        elif not (self._store.held and self._store.held[0].index == applied):
+            return
+        if not self._has_snapshot_at(applied):
             self._begin(self._applier.stretch)
             if self._task is not None:
                 await self._task
+        if self._has_snapshot_at(applied):
+            log.info("the last snapshot holds all writes", index=applied)
+
+    def _has_snapshot_at(self, index: Index | None) -> bool:
+        return bool(self._store.held) and self._store.held[0].index == index
 
     @property
     def _halted(self) -> bool:
