@@ -141,6 +141,7 @@ class Network:
         self.chosen: dict[Slot, Batch] = {}
         """What any member has delivered; all that deliver a slot must agree."""
         self.loses: Callable[[Letter], bool] = lambda letter: False
+        self.lagging: set[ReplicaId] = set()
         self.watch: Callable[[ReplicaId, Effect], None] = lambda me, effect: None
         """Told of every effect, in order."""
         self._core = core
@@ -179,7 +180,7 @@ class Network:
         """Let time pass, for all members or for `who`, and let them talk after each tick."""
         for _ in range(count):
             for me in who or tuple(self.members):
-                self.step(me, Tick())
+                self.step(me, Tick(keeps_up=me not in self.lagging))
             self.talk()
 
     def talk(self) -> None:

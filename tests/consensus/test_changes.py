@@ -132,6 +132,21 @@ def test_a_learner_is_promoted_only_once_it_has_caught_up(core: CoreType) -> Non
     assert membership(net, ONE).voters == (ONE, TWO, THREE, FOUR)
 
 
+@pytest.mark.parametrize(("leaves", "waits"), [(None, True), (THREE, False)])
+def test_no_majority_grows_by_a_learner_whose_copy_lags(core: CoreType, leaves: ReplicaId | None, waits: bool) -> None:
+    """A third voter beside two is taken at once: the majority stays two, and one of them may fail then."""
+    net = led(core)
+    if leaves is not None:
+        assert net.remove(leaves) == ""
+    net.lagging = {FOUR}
+    net.add(FOUR)
+    net.tick(SETTLING)
+    assert membership(net, ONE).learners == ((FOUR,) if waits else ())
+    net.lagging = set()
+    net.tick(SETTLING)
+    assert FOUR in membership(net, ONE).voters
+
+
 def test_a_learner_that_never_comes_holds_up_nothing_and_may_be_removed(core: CoreType) -> None:
     net = led(core)
     assert net.change(ONE, Change(FOUR, address(FOUR))) == ""

@@ -16,6 +16,7 @@ from outlive.storage.identity import claimed_epoch
 pytestmark = pytest.mark.slow
 
 ITEMS = (sys.executable, str(Path(__file__).parent / "apps" / "items.py"))
+SLOW = (sys.executable, str(Path(__file__).parent / "apps" / "slow.py"))
 DIRECTORY = ("--state", "directory")
 
 
@@ -63,6 +64,18 @@ def test_a_rescue_leaves_no_two_clusters_behind_one_front(clusters: Clusters, tm
     eventually(lambda: "r1 was rescued" in refused.log(), 5, "it says why")
     subprocess.run([*rescue, "r1", "--data-dir", cluster.data_dir], check=True)
     assert items(clusters.start(command)) == ["one"]
+
+
+def test_no_write_waits_for_the_replay_of_a_newcomer(clusters: Clusters) -> None:
+    """Of two voters, both have to answer. So the second votes only once it has executed the log."""
+    cluster, writes = clusters.start(SLOW, "--replicas", "1"), 100
+    with Client(cluster.urls()[0]) as client:
+        assert {client.ask("POST", "/").status for _ in range(writes)} == {200}
+    add = ("members", "add", "--no-wait", "--data-dir", str(cluster.data_dir))
+    subprocess.run([sys.executable, "-m", "outlive", *add], check=True)
+    with Client(cluster.replica("r1").admin_url) as admin:
+        eventually(lambda: admin.ask("GET", "/members").body.count(b'"voter"') == 2, 60, "r2 votes")
+    assert [answer.body for answer in cluster.ask_apps("/")] == [b"%d" % writes] * 2
 
 
 def test_a_migration_that_is_in_no_snapshot_is_not_skipped(clusters: Clusters) -> None:

@@ -65,6 +65,7 @@ class MemoryOrdering:
     def __init__(self, log: list[Batch] | None = None, replicas: int = 3) -> None:
         self.on_delivered: Callable[[], None] = lambda: None
         self.on_snapshot_needed: Callable[[Slot], None] = lambda slot: None
+        self.keeps_up: Callable[[], bool] = lambda: True
         self.log = [] if log is None else log
         self.membership = founding({ReplicaId(number): f"127.0.0.1:{number}" for number in range(1, replicas + 1)})
         self.base = NO_BASE

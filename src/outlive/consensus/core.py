@@ -29,6 +29,9 @@ from outlive.types import Ballot, Base, Batch, Membership, ReplicaId, Slot, Vote
 class Tick(NamedTuple):
     """One unit of time has passed."""
 
+    keeps_up: bool = True
+    """Whoever executes the log here is level with the others. Only a learner heeds it: see `Member._ask_to_vote`."""
+
 
 class Proposed(NamedTuple):
     """Commands from this replica's clients, to be ordered."""

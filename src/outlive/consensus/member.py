@@ -42,6 +42,7 @@ from outlive.consensus.core import (
 from outlive.consensus.election import Election
 from outlive.consensus.leader_state import Asked, LeaderState
 from outlive.consensus.outbox import Outbox
+from outlive.consensus.quorum import majority
 from outlive.consensus.reads import Barrier, ReadConfirmation
 from outlive.types import Ballot, Base, Batch, Membership, ReplicaId, Slot, Vote
 
@@ -404,11 +405,22 @@ class Member(ABC):
             self._leader_state.wanted = None
             self._leader_state.changing = self._propose(wanted.batch())
 
-    def _maybe_promote(self, learner: ReplicaId, reached: Slot) -> None:
+    def _ask_to_vote(self, *, keeps_up: bool) -> None:
+        """Ask to be promoted, if this is a learner.
+
+        Answers need a majority of the voters too. If this vote makes the majority larger, writes might wait until the
+        whole log is executed here, so the learner waits instead. Any other vote lets one more replica fail at no cost.
+        """
+        if self._me in self._membership.learners and self._election.leader is not None:
+            voters = len(self._membership.voters)
+            if keeps_up or majority(voters + 1) == majority(voters):
+                self._out.send((self._election.leader,), m.Promote(self._chosen))
+
+    def _on_promote(self, sender: ReplicaId, message: m.Promote) -> None:
         """Let a learner vote that has caught up (Ongaro, "Consensus", §4.2.1)."""
-        near = reached + limits.AHEAD_SLOTS >= self._chosen
-        free = not self._changes() and self._leader_state.successor is None and self._may_change()
-        if learner in self._membership.learners and near and free:
+        near = message.chosen + limits.AHEAD_SLOTS >= self._chosen
+        free = self._leads() and not self._changes() and self._leader_state.successor is None and self._may_change()
+        if sender in self._membership.learners and near and free:
             self._begin_change(changes.promoted(self._membership))
 
     def _put_in_force(self, membership: Membership) -> None:
@@ -486,5 +498,6 @@ SHARED_MESSAGES: Handlers = {
     m.ReadAnswer: Member._on_read_answer,
     m.ChangeQuery: Member._on_change_query,
     m.ChangeAnswer: Member._on_change_answer,
+    m.Promote: Member._on_promote,
     m.TakeOver: Member._on_take_over,
 }

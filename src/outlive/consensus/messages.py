@@ -1,8 +1,8 @@
 """What replicas say to each other whatever the protocol: one small type per message.
 
 Forward carries commands to the leader; Learn and Learned are catch-up, and Behind its refusal; ReadQuery and ReadAnswer
-carry read barriers; ChangeQuery and ChangeAnswer changes of membership; TakeOver hands leadership over. Tags up to 15
-belong to these; each protocol's own messages have tags of their own above.
+carry read barriers; ChangeQuery, ChangeAnswer and Promote change the membership; TakeOver hands leadership over.
+Tags up to 15 belong to these; each protocol's own messages have tags of their own above.
 """
 
 from __future__ import annotations
@@ -86,4 +86,12 @@ class TakeOver(Message, frozen=True, array_like=True, forbid_unknown_fields=True
     ballot: Ballot
 
 
-SharedMessage = Forward | Learn | Learned | Behind | ReadQuery | ReadAnswer | ChangeQuery | ChangeAnswer | TakeOver
+class Promote(Message, frozen=True, array_like=True, forbid_unknown_fields=True, tag=10):
+    """A learner asks the leader to make it a voter; its own prefix ends at `chosen`."""
+
+    chosen: Slot
+
+
+SharedMessage = (
+    Forward | Learn | Learned | Behind | ReadQuery | ReadAnswer | ChangeQuery | ChangeAnswer | Promote | TakeOver
+)

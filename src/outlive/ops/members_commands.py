@@ -84,7 +84,7 @@ def replace(
         raise Misuse(f"no replica {replica}", f"members are {', '.join(names(cluster.members()))}")
     newcomer = cluster.add()
     print(newcomer)
-    _wait_vote(cluster, newcomer)
+    _wait_vote(cluster, newcomer, f"; once it votes, run `outlive members remove {replica}`")
     _remove(cluster, replica)
 
 
@@ -155,11 +155,12 @@ def _named(cluster: Cluster, replica: str) -> str:
     return str(leader)
 
 
-def _wait_vote(cluster: Cluster, newcomer: str) -> None:
+def _wait_vote(cluster: Cluster, newcomer: str, next_step: str = "") -> None:
     deadline = time.monotonic() + VOTE_SECONDS_MAX
     while newcomer not in _voters(cluster.members()) or not cluster.serves(newcomer):
         if time.monotonic() > deadline:
-            raise NetworkRefused(f"{newcomer} is still catching up", "see how it does with `outlive members list`")
+            hint = f"see how it does with `outlive status` and `outlive members list`{next_step}"
+            raise NetworkRefused(f"{newcomer} is still catching up", hint)
         time.sleep(PAUSE_SECONDS)
 
 

@@ -49,6 +49,8 @@ class Ordering(Protocol):
     """Called whenever `entries` may have more to give."""
     on_snapshot_needed: Callable[[Slot], None]
     """Called when a peer's log starts at that slot, after the end of ours. It may be told only once."""
+    keeps_up: Callable[[], bool]
+    """Whether this copy answers about as soon as the others. Until then no majority is made to depend on a newcomer."""
 
     @property
     def writable(self) -> bool:

@@ -79,6 +79,7 @@ class EmbeddedOrdering:
     ) -> None:
         self.on_delivered: Callable[[], None] = lambda: None
         self.on_snapshot_needed: Callable[[Slot], None] = lambda slot: None
+        self.keeps_up: Callable[[], bool] = lambda: True
         self._me = me
         self._core = core
         self._codec = codec
@@ -141,7 +142,7 @@ class EmbeddedOrdering:
     def _tick(self) -> None:
         if self._running:
             self._loop.call_later(limits.TICK_SECONDS, self._tick)
-            self._step(Tick())
+            self._step(Tick(self.keeps_up()))
             self._room_ticks += 1
             if self._room_ticks >= limits.ROOM_TICKS:
                 self._look_at_disk()

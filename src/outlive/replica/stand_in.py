@@ -103,6 +103,7 @@ class Past:
     def __init__(self, base: Base, membership: Membership, log: Sequence[Delivered]) -> None:
         self.on_delivered: Callable[[], None] = lambda: None
         self.on_snapshot_needed: Callable[[Slot], None] = lambda slot: None
+        self.keeps_up: Callable[[], bool] = lambda: True
         self.writable = False
         self.membership = membership
         self.base = base

@@ -27,6 +27,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
 Nobody tells AnswerDesk that the service is gone. It sees that `Applier.stretch` has grown, and forgets its answers.
 
 Questions are set the same way. Rulings asks Reads whether the service `is_reading`, before it lets a suspect in.
+The ordering asks Recovery whether the copy `keeps_up`, before it lets a newcomer vote.
 Two questions take real directories and processes, so `ops/compose.py` sets them: `Starter.can_be_emptied` and
 `Checkpoints.has_new_worker`. Applier sets one itself: the lane asks Agreement whether to be `patient` with a command.
 
@@ -127,6 +128,7 @@ class Copy:
         else:
             self.trimmer = self._keep_snapshots(saving, mesh, reads, options, world)
         self.recovery = Recovery(options.state, service, ordering, applier, self.lane, self.pool, self._restorer)
+        ordering.keeps_up = lambda: self.recovery.ready or self.recovery.serves_stale
         self._single_use = options.answers / "single-use"
         self.lane.single_use = self._single_use.exists()
         self.recovery.on_single_use = self._keep_single_use

@@ -72,6 +72,7 @@ def test_a_new_voters_promise_is_needed_where_it_decides() -> None:
     net = led(1)
     net.loses = lambda letter: isinstance(letter.message, m.Promise)
     net.add(TWO)
+    net.tick(limits.HEARTBEAT_TICKS + 1)
     assert membership(net, ONE).voters == (ONE, TWO)
     assert not net[ONE].leads
     net.heal()

@@ -51,11 +51,12 @@ class PaxosCore(Member):
     def _is_candidate_or_leader(self) -> bool:
         return self._proposer.phase is not Phase.IDLE
 
-    def _on_tick(self, _: Tick) -> None:
+    def _on_tick(self, event: Tick) -> None:
         self._catch_up.tick(self._chosen)
         if not self._leads():
             self._ask_for_missing()
         self._tick_read()
+        self._ask_to_vote(keeps_up=event.keeps_up)
         if self._leads():
             self._tick_leader()
         elif self._election.tick():
@@ -317,7 +318,6 @@ class PaxosCore(Member):
             return
         self._leader_state.on_ack(sender)
         self._on_round(sender, message.round)
-        self._maybe_promote(sender, message.chosen)
 
     def _barrier_slot(self) -> Slot | None:
         """Return the last slot proposed in.

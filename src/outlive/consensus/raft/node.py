@@ -69,11 +69,12 @@ class RaftCore(Member):
     def _is_candidate_or_leader(self) -> bool:
         return self._role is not Role.FOLLOWER
 
-    def _on_tick(self, _: Tick) -> None:
+    def _on_tick(self, event: Tick) -> None:
         self._catch_up.tick(self._chosen)
         if not self._leads():
             self._ask_for_missing()
         self._tick_read()
+        self._ask_to_vote(keeps_up=event.keeps_up)
         if self._leads():
             self._tick_leader()
         elif self._election.tick():
@@ -245,7 +246,6 @@ class RaftCore(Member):
         self._replication.on_match(sender, message.slot)
         self._maybe_commit()
         if self._leads():
-            self._maybe_promote(sender, message.chosen)
             self._maybe_hand_over()
 
     def _on_mismatch(self, sender: ReplicaId, message: m.Mismatch) -> None:
@@ -344,7 +344,6 @@ class RaftCore(Member):
     def _on_heartbeat_ack(self, sender: ReplicaId, message: m.HeartbeatAck) -> None:
         if self._hear_back(sender, message.term, message.chosen):
             self._on_round(sender, message.round)
-            self._maybe_promote(sender, message.chosen)
 
     def _barrier_slot(self) -> Slot | None:
         """Return the end of the chosen prefix: nobody knows of a longer one once our term has an entry in it (§6.4)."""
