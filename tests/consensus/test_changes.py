@@ -147,6 +147,17 @@ def test_no_majority_grows_by_a_learner_whose_copy_lags(core: CoreType, leaves: 
     assert FOUR in membership(net, ONE).voters
 
 
+def test_a_learner_whose_copy_lags_does_not_keep_a_lost_voter_in(core: CoreType) -> None:
+    net = led(core)
+    net.lagging = {FOUR}
+    net.add(FOUR)
+    net.crash(THREE)
+    net.tick(2 * SETTLING)
+    assert net.remove(THREE) == ""
+    net.tick(SETTLING)
+    assert membership(net, ONE).voters == (ONE, TWO, FOUR)
+
+
 def test_a_learner_that_never_comes_holds_up_nothing_and_may_be_removed(core: CoreType) -> None:
     net = led(core)
     assert net.change(ONE, Change(FOUR, address(FOUR))) == ""

@@ -48,6 +48,7 @@ def test_what_may_not_be_is_refused_with_the_reason(what: str) -> None:
 
 
 ALLOWED = {
+    "a silent voter beside a learner": (members(1, 2, 3, learners=(4,)), remove(3), alive(1, 2, 4)),
     "the next id": (members(1, 2, 3), add(4), alive(1)),
     "a later id": (members(1, 2, 3), add(40), alive(1)),
     "a learner's removal": (members(1, 2, 3, learners=(4,)), remove(4), alive(1)),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import msgspec
@@ -126,6 +127,32 @@ def test_a_removal_that_would_lose_the_quorum_is_refused(start: Callable[..., Ru
     run.ask(f"/replicas/{paused}/resume", "POST")
     run.wait(all_in("ready"))
     assert roles(outlive, run) == dict.fromkeys(("r1", "r2", "r3"), "voter")
+
+
+@pytest.mark.slow
+def test_copies_whose_service_does_not_start_are_not_counted_on(
+    start: Callable[..., Running], outlive: Outlive, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    broken = tmp_path_factory.mktemp("outside") / "broken"  # of the project, each service sees only a copy
+    run = start("--replicas", "3", command=("sh", "-c", f'[ ! -e {broken} ] && exec "$@"', "-", *COUNTER))
+    before = run.wait(lambda rows: all_in("ready")(rows) and leaders(rows))
+    where = ("--data-dir", str(run.directory.path))
+    broken.touch()
+    psutil.Process(before["r3"]["app_pid"]).kill()
+    run.wait(lambda rows: rows["r3"]["state"] == "down")
+    refused = outlive("members", "remove", "r1", *where)
+    assert refused.code == 2
+    assert "without r1 too few copies could answer: the service of r3 is not ready" in refused.err
+
+    assert outlive("members", "add", "--no-wait", *where).out == "r4\n"
+    run.wait(lambda rows: rows.get("r4", {}).get("role"))
+    assert roles(outlive, run)["r4"] == "learner"
+    with ThreadPoolExecutor() as threads:
+        replaced = threads.submit(outlive, "members", "replace", "r4", *where)
+        run.wait(lambda rows: "r5" in rows or replaced.done())
+        broken.unlink()
+        assert replaced.result().code == 0
+    assert roles(outlive, run) == dict.fromkeys(("r1", "r2", "r3", "r5"), "voter")
 
 
 def leaders(rows: Rows) -> list[str]:

@@ -2,7 +2,8 @@
 
 One replica comes or goes at a time, so that the quorums before and after a change meet (`quorum`). Who comes is a
 learner first, so that no quorum ever waits for an empty log (Ongaro, "Consensus", §4.2.1), and the next change waits
-until it votes or is gone again.
+until it votes or is gone again. Only a silent voter may go meanwhile: a learner whose copy never gets ready would keep
+a lost replica from being replaced.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ def _refusal_to_remove(membership: Membership, replica: ReplicaId, alive: Collec
     if not is_quorum(alive, rest):
         silent = ", ".join(str(voter) for voter in rest if voter not in alive)
         return f"without replica {replica} the quorum would be lost: nothing is heard of {silent}"
-    if membership.learners:
+    if membership.learners and replica in alive:
         return f"replica {membership.learners[0]} is still catching up; wait for it, or remove it first"
     return ""
 

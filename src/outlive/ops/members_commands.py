@@ -14,6 +14,7 @@ import typer
 
 from outlive.config import SidecarConfig, load_sidecar
 from outlive.consensus.core import NO_LEADER
+from outlive.consensus.quorum import majority
 from outlive.errors import Misuse, NetworkRefused, StorageBroken
 from outlive.ops import view
 from outlive.ops.changes import names
@@ -82,10 +83,13 @@ def replace(
     replica = _named(cluster, replica)
     if replica not in names(cluster.members()):
         raise Misuse(f"no replica {replica}", f"members are {', '.join(names(cluster.members()))}")
+    if not (votes := replica in _voters(cluster.members())):
+        _remove(cluster, replica)  # there is only one learner at a time
     newcomer = cluster.add()
     print(newcomer)
-    _wait_vote(cluster, newcomer, f"; once it votes, run `outlive members remove {replica}`")
-    _remove(cluster, replica)
+    _wait_vote(cluster, newcomer, f"; once it votes, run `outlive members remove {replica}`" if votes else "")
+    if votes:
+        _remove(cluster, replica)
 
 
 @app.command()
@@ -164,7 +168,20 @@ def _wait_vote(cluster: Cluster, newcomer: str, next_step: str = "") -> None:
         time.sleep(PAUSE_SECONDS)
 
 
+def _refuse_if_needed(cluster: Cluster, name: str) -> None:
+    """The leader looks only at who votes. But an answer takes a majority of copies whose services run."""
+    if not (idle := cluster.without_service()):
+        return
+    voters = {*_voters(cluster.members())}
+    rest = voters - {name}
+    if name in voters - idle and rest and len(rest - idle) < majority(len(rest)):
+        lacking = ", ".join(sorted(rest & idle))
+        what = f"without {name} too few copies could answer: the service of {lacking} is not ready"
+        raise Misuse(what, f"wait for that, or first replace or remove {lacking}; nothing was removed")
+
+
 def _remove(cluster: Cluster, name: str) -> None:
+    _refuse_if_needed(cluster, name)
     left = cluster.remove(name)
     print(f"{name} removed; left are {', '.join(names(left))}", file=sys.stderr)
 

@@ -35,6 +35,10 @@ class Cluster(Protocol):
         """Say whether a replica takes clients, as far as that is known here."""
         ...
 
+    def without_service(self) -> set[str]:
+        """Return the replicas of which it is known here that their copy can't answer yet."""
+        ...
+
     def remove(self, name: str) -> dict[str, Any]:
         """Have a replica go, and return the document of /members after it."""
         ...
@@ -57,6 +61,11 @@ class Supervised:
     def serves(self, name: str) -> bool:
         """See Cluster."""
         return any(row["name"] == name and row["state"] == "ready" for row in ask(self._info, "/status")["replicas"])
+
+    def without_service(self) -> set[str]:
+        """See Cluster."""
+        rows = ask(self._info, "/status")["replicas"]
+        return {row["name"] for row in rows if row["state"] in ("starting", "replaying", "down")}
 
     def remove(self, name: str) -> dict[str, Any]:
         """See Cluster."""
@@ -89,6 +98,10 @@ class Unsupervised:
     def serves(self, name: str) -> bool:
         """See Cluster. Whoever keeps the newcomer has to see to that: its admin listener is not known here."""
         return True
+
+    def without_service(self) -> set[str]:
+        """See Cluster. A sidecar does not know that of its peers."""
+        return set()
 
     def remove(self, name: str) -> dict[str, Any]:
         """See Cluster."""
