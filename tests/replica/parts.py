@@ -360,7 +360,7 @@ class Process:
         return self._dead.is_set()
 
     def is_dying(self) -> bool:
-        return False
+        return self._dead.is_set()
 
     async def wait_ended(self) -> None:
         await self._dead.wait()

@@ -364,7 +364,7 @@ async def test_nobody_waits_for_a_copy_that_has_given_up(copy: Copy) -> None:
     plain = copy.submit(b"one", seconds=600)
     await until(lambda: copy.applier.applied == 1)
     copy.ready = False
-    copy.majority.disown(1, b"POST / HTTP/1.1\r\n", "the body")
+    copy.majority.has_given_up = True
     assert code(await answer(plain)) == "outcome_unknown"
 
 

@@ -9,15 +9,16 @@ from collections.abc import AsyncIterator
 import pytest
 from structlog.testing import capture_logs
 from tests.replica.alone import Copy
-from tests.replica.parts import Answer, Request, call, hang, http, until
+from tests.replica.parts import WORLD, Answer, Request, call, hang, http, until
 
 from outlive import limits
 from outlive.replica.halts import Ruling
 from outlive.replica.inquest import Inquest
-from outlive.replica.notes import SetAside
+from outlive.replica.notes import Report, SetAside
+from outlive.replica.peers import CODEC, Answers
 from outlive.replica.reads import Read, Reads
 from outlive.replica.recovery import READS_HINT
-from outlive.types import ReadMode
+from outlive.types import Outcome, ReadMode, ReplicaId
 
 ENDING: set[asyncio.Task[None]] = set()
 LIVES = 12
@@ -105,6 +106,55 @@ async def test_a_ruling_on_another_command_cuts_no_rest_short(copy: Copy) -> Non
     copy.majority.rulings.halts.begin(4, Ruling(4, "differs"))
     await inquest._rest(2, limits.REST_SECONDS)
     assert loop.time() - began_at >= limits.REST_SECONDS
+
+
+async def test_a_rest_begins_with_the_answer(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
+    loop, answered_at = asyncio.get_running_loop(), list[float]()
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        answered_at.append(loop.time())
+        writer.write(http(b""))
+
+    copy.tiny.answer = answer
+    copy.run()
+    await copy.ready(0)
+    monkeypatch.setattr(limits, "SWEEP_SECONDS", 0.1)
+    loop.call_later(0.19, copy.deliver, 1)
+    await Inquest(copy.applier, copy.pool)._rest(1, 0.15)
+    assert loop.time() - answered_at[0] >= 0.15
+
+
+async def test_a_service_that_ended_before_its_replay_has_no_command_blamed(copy: Copy) -> None:
+    """With one peer's report, this copy's would set the command aside untried."""
+    copy.deliver(1)
+    copy.majority.rulings.tell(Report(1, ReplicaId(2), b"", "ended", {}, copy.majority.agreement.kind))
+    copy.recovery._rebuilds.pause = 60
+    copy.run()
+    await until(lambda: copy.process.lives and not copy.recovery.starter._choosing)
+    copy.recovery._rebuilds.pause = 0
+    await copy.process.kill()
+    await until(lambda: copy.applier.applied)
+    assert copy.tiny.bodies() == [b"1"]
+
+
+async def test_a_copy_that_differs_is_not_ready_while_it_tries_later_commands(copy: Copy) -> None:
+    """It succeeds where peers got a 500, and its rebuild waits until it has seen what else that changes."""
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"1":
+            writer.write(http(b""))
+
+    copy.tiny.answer, agreement = answer, copy.majority.agreement
+    copy.run()
+    await copy.ready(0)
+    with pytest.MonkeyPatch.context() as patient:
+        patient.setattr(limits, "STALL_SECONDS_MAX", 600)
+        patient.setattr(limits, "BEHIND_SECONDS_MAX", 600)
+        copy.deliver(1, 2)
+        digests = b"".join(copy.majority.digest_of(Outcome(status, b"", b"")) for status in (500, 200))
+        agreement.on_message(ReplicaId(2), CODEC.encode(Answers(1, digests, 2, 1, WORLD.now_ms(), agreement.kind)))
+        await until(lambda: not copy.recovery.ready)
+    assert (agreement.differs, copy.recovery.state) == (True, "lagging")
 
 
 async def test_a_service_that_got_the_request_for_nothing_never_serves(copy: Copy) -> None:

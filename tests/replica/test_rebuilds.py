@@ -44,6 +44,15 @@ async def test_twice_at_one_command_is_too_often_and_what_moves_is_named(three: 
     assert is_given_up(three)
 
 
+async def test_clients_wait_again_for_a_copy_that_has_healed(three: Three, rebuilds: Rebuilds) -> None:
+    """Its letter stays until an operator drops it."""
+    for now in (0, 1):
+        rebuilds.judge(differs(4), now)
+    assert three.views[THREE].has_given_up
+    rebuilds.reset()
+    assert not three.views[THREE].has_given_up
+
+
 async def test_a_copy_that_differs_elsewhere_each_time_is_given_up_too(three: Three, rebuilds: Rebuilds) -> None:
     for at in range(1, DIFFERENCES_MAX):
         rebuilds.judge(differs(at), at)

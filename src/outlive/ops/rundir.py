@@ -365,23 +365,19 @@ class RunDirectory:
         """Raise IdentityRefused unless snapshots stand for all of the log."""
         replicas = self.stopped(cluster)
         if requests := requests_at_stake(replicas):
-            if 0 < len(bare := [one.name for one in replicas if not one.snapshot()]) < len(replicas):
-                raise IdentityRefused(
-                    f"{change}, and {' and '.join(bare)} has no sound snapshot, so it would execute the log by other"
-                    f" rules: answered writes could vanish - {self.path}",
-                    "run the last version, wait until all replicas are ready, and end it with `outlive stop`; if"
-                    f" {bare[0]} does not come up, use `outlive members replace {bare[0]}` meanwhile; or add"
-                    " --keep-log, if this version answers and stores all requests alike",
-                )
+            bare, replace = [one.name for one in replicas if not one.snapshot()], ""
+            if 0 < len(bare) < len(replicas):
+                change += f", {' and '.join(bare)} has no sound snapshot"
+                replace = f"; if {bare[0]} does not come up for that, run `outlive members replace {bare[0]}` first"
             left = self._left_by(cluster, version.digest)
             rollback = (
                 "this is a rollback: if this version answers and stores alike what the last one has executed, add"
                 " --keep-log (writes that Outlive refused don't count; drop their dead letter afterwards); else have"
-                f" the last one take a last snapshot, or use --data-dir {left}, which lacks the writes since"
+                f" the last one take a last snapshot{replace}; or use --data-dir {left}, which lacks the writes since"
             )
             deploy = (
                 "if it answers and stores them alike, failed ones too, add --keep-log; else have the old version take a"
-                " last snapshot (docs/new-version.md); --fresh drops them"
+                f" last snapshot (docs/new-version.md){replace}; --fresh drops them"
             )
             raise IdentityRefused(
                 f"{change}, and what was asked since (commands: {requests}) would be executed again by other rules:"

@@ -492,7 +492,7 @@ class AnswerDesk:
         is_away = now - self._served_at > limits.UNPROPOSED_SECONDS_MAX
         for request_id, waiter in list(self._waiters.items()):
             # A client with a key gets the answer at once from another replica. Others wait while a rebuild may help.
-            elsewhere = is_away and waiter.taken and (waiter.fingerprint or self._majority.rulings.has_given_up)
+            elsewhere = is_away and waiter.taken and (waiter.fingerprint or self._majority.has_given_up)
             waited_long = not waiter.taken and now - waiter.born_at > limits.UNPROPOSED_SECONDS_MAX
             if refusal := self._refusal_if_set_aside(waiter):
                 self._forget(request_id, waiter)

@@ -57,7 +57,10 @@ class Inquest:
         self._cleared = self._last = 0
         """In question are the commands after `_cleared`, up to `_last`."""
         self._ends = 0
-        """How many lives in a row have ended with those in question: 1 is noted, 2 suspected, more the later steps."""
+        """How many lives in a row have ended with those in question: 1 is noted, 2 suspected, more is halved.
+
+        Once one command is left, the service is probed, and then that command is tried.
+        """
         self._probed: Index = 0
         """The command in whose place the service has outlived a probe."""
         self._tried = 0
@@ -137,11 +140,11 @@ class Inquest:
         """Send the service nothing for so long once it has answered up to `place`."""
         self._applier.until = place
         self._applier.advance()
-        begin = self._loop.time()
-        while self._loop.time() - begin < seconds and not self._is_dropped():
+        while self._applier.applied < place and not self._is_dropped():
             await asyncio.sleep(limits.SWEEP_SECONDS)
-            if self._applier.applied < place:
-                begin = self._loop.time()
+        end = self._loop.time() + seconds
+        while self._loop.time() < end and not self._is_dropped():
+            await asyncio.sleep(limits.SWEEP_SECONDS)
 
     def _is_dropped(self) -> bool:
         """Say whether a single command is left in question, and that one is set aside."""

@@ -174,6 +174,8 @@ class Majority:
         """It is known that the service does not load; else it may, as long as `_may_be_loading` says so."""
         self.had_time_to_load = False
         """The same, until this copy is ready: it got the longest pause. The next start may load again."""
+        self.has_given_up = False
+        """Rebuilds have not helped this copy, and it has not been ready since."""
         if ledger.dropped_failure:
             self.wrong.set(ledger.dropped_failure)
         self.agreement.on_agreed = self._on_agreed

@@ -44,7 +44,7 @@ class Rebuilds:
         self._last = Trouble(0, "")
         """The last difference that counts."""
         self._in_a_row = 0
-        self._majority.had_time_to_load = False
+        self._majority.had_time_to_load = self._majority.has_given_up = False
 
     def judge(self, trouble: Trouble, now: float) -> str:
         """Decide what follows from one more difference, and return why the copy is rebuilt."""
@@ -85,6 +85,7 @@ class Rebuilds:
         self._majority.disown(
             trouble.at, trouble.request, differing, body=trouble.body, time_ms=trouble.time_ms, undone=trouble.undone
         )
+        self._majority.has_given_up = True
         self.pause, self._in_a_row = limits.BACKOFF_SECONDS_MAX, 0
         return differing
 

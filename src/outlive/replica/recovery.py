@@ -201,7 +201,7 @@ class Recovery:
         return "the log speaks against its state" if self._majority.agreement.differs else ""
 
     async def _replay_and_serve(self, began_at: float) -> None:
-        """Return once the service has to be rebuilt.
+        """Return once the service has to be rebuilt. One task watches for each reason; the first row that holds counts.
 
         it is over when   a command at the service      an inquest   a `contract` service's index
         `differing`       is sent again                 no           counts only before the difference
@@ -220,6 +220,7 @@ class Recovery:
             self.heartbeat.reset()
         self._enter("replaying")
         self._inquest.begin()
+        ended_before = self._service.is_dying()
         self._applier.start()
         catching_up = asyncio.create_task(self._catch_up())
         dying = asyncio.create_task(self._service.wait_ended())
@@ -248,6 +249,8 @@ class Recovery:
                 why = catching_up.result()
             else:
                 why = "the service has ended"
+                if ended_before:
+                    self._applier.stop()  # it never saw the first command, so that is no suspect
                 self._note_end()
                 self._suspect("ended")  # the end was seen before the call failed; `_unbearable_failure` does the same
             self.why_rebuilt = why
@@ -316,10 +319,10 @@ class Recovery:
         return self._loop.time() - since < limits.BEHIND_SECONDS_MAX / 2
 
     async def _fallen_behind(self) -> None:
-        """Return once this copy is too far behind, hangs, or was asleep."""
+        """Return once this copy is too far behind, hangs, differs, or was asleep."""
         agreement, now = self._majority.agreement, self._loop.time()
         level, level_at = agreement.agreed, now
-        while self.ready and self._behind <= limits.LAG_MAX and not self._is_stalled():
+        while self.ready and self._behind <= limits.LAG_MAX and not (self._is_stalled() or agreement.differs):
             now = self._awake_at = self._loop.time()
             if self._applier.applied >= level:
                 level, level_at = agreement.agreed, now

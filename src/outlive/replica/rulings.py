@@ -207,11 +207,6 @@ class Rulings:
         undone = {one.replica for one in self.unable.values() if one.undone and index in (None, one.index)}
         return len({*voters.voters} - undone) < voters.majority
 
-    @property
-    def has_given_up(self) -> bool:
-        """Whether the log says that rebuilds don't help this copy."""
-        return self._me in self.unable
-
     def of(self, index: Index) -> Ruling | None:
         """Return why the command at `index` is set aside, None if it is not."""
         return self.halts.of(index) or self._single.get(index)

@@ -17,7 +17,7 @@ sidecar.
     cleared when                                                    by
     a `contract` service is rebuilt                                 `Starter._rebuild`
     it tells an index before the mark                               `Starter._go_on`
-    it is heard to fail that command as its peers did               `Majority.record`
+    it answers that command, and is not known to differ             `Majority.record`
 """
 
 from __future__ import annotations
