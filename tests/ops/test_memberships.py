@@ -10,7 +10,7 @@ from tests.ops.conftest import Outlive
 from tests.ops.running import Running, all_in
 
 from outlive.errors import Misuse
-from outlive.ops.memberships import Supervised, Unsupervised
+from outlive.ops.memberships import Supervised, Unsupervised, refuse_if_needed
 
 PICKED = "127.0.0.1:1"
 """Where nobody listens: a newcomer that is never started."""
@@ -52,7 +52,8 @@ def test_a_sidecar_is_as_good_as_a_supervisor(run: Running, outlive: Outlive) ->
 @pytest.mark.parametrize(
     ("arguments", "why"),
     [
-        (("add", "--admin", "http://127.0.0.1:1"), "where does it listen"),
+        (("add", "--admin", "http://127.0.0.1:1"), "where does the newcomer listen"),
+        (("replace", "r4", "--admin", "http://127.0.0.1:1"), "where does the newcomer listen"),
         (("add", "--address", PICKED), "go with --admin"),
         (("list", "--tls", "tls"), "go with --admin"),
         (("remove", "one", "--admin", "http://127.0.0.1:1"), "is no replica's name"),
@@ -64,3 +65,27 @@ def test_what_makes_no_sense_is_refused_before_anybody_is_asked(
     done = outlive("members", *arguments)
     assert done.code == 2
     assert why in done.err
+
+
+def rows(states: str, answers: str | None) -> list[dict[str, object]]:
+    return [{"name": f"r{i}", "state": state, "answers": answers} for i, state in enumerate(states.split(), 1)]
+
+
+@pytest.mark.parametrize("states", ["ready lagging down", "ready ready ready paused replaying"])
+def test_a_replica_is_needed_if_writes_would_wait_for_a_service(states: str) -> None:
+    with pytest.raises(Misuse, match="without r1 too few copies could answer"):
+        refuse_if_needed("r1", rows(states, "majority"))
+
+
+@pytest.mark.parametrize(
+    ("states", "answers"),
+    [
+        ("ready ready ready down", "majority"),
+        ("down down ready", "majority"),
+        ("paused down ready", "majority"),
+        ("ready ready down", "first"),
+        ("ready ready replaying", None),  # by files
+    ],
+)
+def test_a_replica_is_not_needed_otherwise(states: str, answers: str | None) -> None:
+    refuse_if_needed("r1", rows(states, answers))

@@ -113,6 +113,7 @@ class ByRequests:
             "log_kept_why": copy.snapshot_doubt,
             "lag": copy.recovery.lag,
             "state_mode": self._config.state,
+            "answers": self._config.answers,
             "app_pid": copy.service.pid,
             "restarts": copy.service.restarts,
             "several_workers": several_workers and self._config.state != "directory",

@@ -7,20 +7,19 @@ import sys
 import time
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import msgspec
 import typer
 
 from outlive.config import SidecarConfig, load_sidecar
 from outlive.consensus.core import NO_LEADER
-from outlive.consensus.quorum import majority
 from outlive.errors import Misuse, NetworkRefused, StorageBroken
 from outlive.ops import view
 from outlive.ops.changes import names
 from outlive.ops.compose import founders, identity
 from outlive.ops.members import NO_LEADER_HINT
-from outlive.ops.memberships import PAUSE_SECONDS, Cluster, Supervised, Unsupervised
+from outlive.ops.memberships import PAUSE_SECONDS, Cluster, Supervised, Unsupervised, voters
 from outlive.ops.options import Admin, Color, DataDir, Format, Replica, Tls, known_name, run_directory, sidecar_listener
 from outlive.ops.version import Stopped
 from outlive.replica.majority import DIRECTORY_NAME, forget_lost_answers
@@ -60,7 +59,7 @@ def add(
     address: Address = None,
 ) -> None:
     """Add a replica, and print its name. With --admin, it is for you to start it afterwards."""
-    cluster = _cluster(data_dir, admin, tls, address)
+    cluster = _cluster_to_add_to(data_dir, admin, tls, address)
     newcomer = cluster.add()
     if wait or (wait is None and admin is None):
         _wait_vote(cluster, newcomer)
@@ -79,11 +78,11 @@ def replace(
     replica: Replica, data_dir: DataDir = None, admin: Admin = None, tls: Tls = None, address: Address = None
 ) -> None:
     """Add a replica, and once it takes clients remove another; print the name of the new one."""
-    cluster = _cluster(data_dir, admin, tls, address)
+    cluster = _cluster_to_add_to(data_dir, admin, tls, address)
     replica = _named(cluster, replica)
     if replica not in names(cluster.members()):
         raise Misuse(f"no replica {replica}", f"members are {', '.join(names(cluster.members()))}")
-    if not (votes := replica in _voters(cluster.members())):
+    if not (votes := replica in voters(cluster.members())):
         _remove(cluster, replica)  # there is only one learner at a time
     newcomer = cluster.add()
     print(newcomer)
@@ -151,6 +150,13 @@ def _cluster(data_dir: Path | None, admin: str | None, tls: Path | None, address
     return Supervised(run_directory(data_dir).living()) if at is None else Unsupervised(at.url, address, at.tls)
 
 
+def _cluster_to_add_to(data_dir: Path | None, admin: str | None, tls: Path | None, address: str | None) -> Cluster:
+    cluster = _cluster(data_dir, admin, tls, address)
+    if isinstance(cluster, Unsupervised) and address is None:
+        raise Misuse("where does the newcomer listen for its peers? - command line", "add --address HOST:PORT")
+    return cluster
+
+
 def _named(cluster: Cluster, replica: str) -> str:
     if replica != "leader":
         return replica
@@ -161,30 +167,13 @@ def _named(cluster: Cluster, replica: str) -> str:
 
 def _wait_vote(cluster: Cluster, newcomer: str, next_step: str = "") -> None:
     deadline = time.monotonic() + VOTE_SECONDS_MAX
-    while newcomer not in _voters(cluster.members()) or not cluster.serves(newcomer):
+    while newcomer not in voters(cluster.members()) or not cluster.serves(newcomer):
         if time.monotonic() > deadline:
             hint = f"see how it does with `outlive status` and `outlive members list`{next_step}"
             raise NetworkRefused(f"{newcomer} is still catching up", hint)
         time.sleep(PAUSE_SECONDS)
 
 
-def _refuse_if_needed(cluster: Cluster, name: str) -> None:
-    """The leader looks only at who votes. But an answer takes a majority of copies whose services run."""
-    if not (idle := cluster.without_service()):
-        return
-    voters = {*_voters(cluster.members())}
-    rest = voters - {name}
-    if name in voters - idle and rest and len(rest - idle) < majority(len(rest)):
-        lacking = ", ".join(sorted(rest & idle))
-        what = f"without {name} too few copies could answer: the service of {lacking} is not ready"
-        raise Misuse(what, f"wait for that, or first replace or remove {lacking}; nothing was removed")
-
-
 def _remove(cluster: Cluster, name: str) -> None:
-    _refuse_if_needed(cluster, name)
     left = cluster.remove(name)
     print(f"{name} removed; left are {', '.join(names(left))}", file=sys.stderr)
-
-
-def _voters(members: dict[str, Any]) -> list[str]:
-    return [member["name"] for member in members["members"] if member["role"] == "voter"]

@@ -11,6 +11,7 @@ import time
 from typing import Any, Protocol
 
 from outlive import limits
+from outlive.consensus.quorum import majority
 from outlive.errors import Misuse
 from outlive.ops import client
 from outlive.ops.changes import ASK_AGAIN
@@ -18,6 +19,25 @@ from outlive.ops.options import ask
 from outlive.ops.rundir import RunInfo
 
 PAUSE_SECONDS = 0.2
+
+
+def voters(members: dict[str, Any]) -> list[str]:
+    """Return the voters in the document of /members."""
+    return [member["name"] for member in members["members"] if member["role"] == "voter"]
+
+
+def refuse_if_needed(name: str, rows: list[dict[str, Any]]) -> None:
+    """Raise Misuse if writes would wait for a service without this replica. `rows` are the voters' from /status.
+
+    The leader looks only at who votes, but an answer takes a majority of copies whose services run. A replica that
+    can't answer is never needed, or two of them would each keep the other in.
+    """
+    able = {row["name"] for row in rows if row["state"] in ("ready", "lagging")}
+    comparing = [row for row in rows if row.get("answers") == "majority"]
+    lacking = ", ".join(row["name"] for row in comparing if row["state"] in ("starting", "replaying", "down"))
+    if name in able and lacking and len(able) - 1 < majority(len(rows) - 1):
+        what = f"without {name} too few copies could answer: the service of {lacking} is not ready"
+        raise Misuse(what, f"wait for that, or first replace or remove {lacking}; nothing was removed")
 
 
 class Cluster(Protocol):
@@ -33,10 +53,6 @@ class Cluster(Protocol):
 
     def serves(self, name: str) -> bool:
         """Say whether a replica takes clients, as far as that is known here."""
-        ...
-
-    def without_service(self) -> set[str]:
-        """Return the replicas of which it is known here that their copy can't answer yet."""
         ...
 
     def remove(self, name: str) -> dict[str, Any]:
@@ -62,13 +78,10 @@ class Supervised:
         """See Cluster."""
         return any(row["name"] == name and row["state"] == "ready" for row in ask(self._info, "/status")["replicas"])
 
-    def without_service(self) -> set[str]:
-        """See Cluster."""
-        rows = ask(self._info, "/status")["replicas"]
-        return {row["name"] for row in rows if row["state"] in ("starting", "replaying", "down")}
-
     def remove(self, name: str) -> dict[str, Any]:
         """See Cluster."""
+        voting = voters(self.members())
+        refuse_if_needed(name, [row for row in ask(self._info, "/status")["replicas"] if row["name"] in voting])
         return self._change(f"/members/{name}/remove")
 
     def _change(self, path: str) -> dict[str, Any]:
@@ -89,8 +102,6 @@ class Unsupervised:
 
     def add(self) -> str:
         """See Cluster."""
-        if self._address is None:
-            raise Misuse("where does it listen for its peers? - command line", "add --address HOST:PORT")
         replica = self.members()["last_id"] + 1
         self._change({"add": {"replica": replica, "address": self._address}})
         return f"r{replica}"
@@ -98,10 +109,6 @@ class Unsupervised:
     def serves(self, name: str) -> bool:
         """See Cluster. Whoever keeps the newcomer has to see to that: its admin listener is not known here."""
         return True
-
-    def without_service(self) -> set[str]:
-        """See Cluster. A sidecar does not know that of its peers."""
-        return set()
 
     def remove(self, name: str) -> dict[str, Any]:
         """See Cluster."""
