@@ -13,8 +13,8 @@ aside are passed over (`rulings`), and each answer is told to the peers (`agreem
 
 When the service ends, and when another has started:
 
-    `stop`             a `contract` service has ended     the calls under way are given up; all else is kept
-    `lose`             any other has ended                the same, and `applied` is 0
+    `stop`             any has ended, or is given up      the calls under way are given up; all else is kept
+    `lose`             its state has gone with it         the same, and `applied` is 0
     `load`, `forget`   one holds a snapshot, or nothing   all is set anew, in `Majority` too
     `assume_applied`   a `contract` one is further        the applier moves there without a call
 """

@@ -8,7 +8,7 @@ equal. It takes place in a process of its own; here is decided when, and what fo
     failed    the log is kept from the last proven snapshot on, and the operator is told why
     parted    equal commands led to another state: the same, and by `on_parted` all writes are refused
 
-Which replica it falls to follows from the last snapshot that is proven, so that they take turns without a word. Where
+Which replica it falls to is drawn, with the last proven snapshot as the seed, so that they agree without a word. Where
 two think that it is theirs, only time is lost. Where there can be no drills, every snapshot counts as proven.
 """
 

@@ -13,8 +13,11 @@ Four parts keep count of cycles that come to nothing:
     `Restorer`      starts from one snapshot; not those lost to a request (`_blame_request`), or to loading (`_judge`)
     the service     the pause before its next start; not longer for what a request is to blame for
 
+Starts that an inquest's trial ends do count against the snapshot. A faulty restore may be why the command is fatal, and
+an earlier start then spares the operator dropping an answered write.
+
 Readiness also ends while the copy lags too far behind, so that clients are not made to wait for it; the cluster does
-not wait.
+not wait. A copy that differs is `lagging`, too, while it tries later commands before its rebuild.
 """
 
 from __future__ import annotations
