@@ -169,6 +169,28 @@ def test_a_contract_copy_that_has_lost_a_write_is_found_and_gets_it_back(cluster
     assert noted.are_all_there()
 
 
+def test_no_plain_drop_rebuilds_the_last_copies_that_hold_what_the_export_forgets(clusters: Clusters) -> None:
+    """No like comes while drills run, so they pass. The restored copy was taken for one that goes by chance."""
+    noted = Noted(clusters)
+    with PersistentClient(noted.cluster.urls()[1:]) as client:
+        assert client.write("/like", b"").body == b'{"likes": 1}'
+        noted.until(lambda found: all(one["log_begins"] for one in found), "all have trimmed")
+        noted.cluster.kill("r1", "app")
+        assert client.write("/like", b"").body == b'{"likes": 2}'
+    assert "a snapshot that leaves state out" in json.loads(noted.until_refused().body)["hint"]
+    letters = (sys.executable, "-m", "outlive", "deadletter")
+    where = ("--data-dir", str(noted.cluster.data_dir))
+    listed = subprocess.run((*letters, "list", "-o", "json", *where), capture_output=True, check=True, timeout=30)
+    (letter,) = json.loads(listed.stdout)
+    drop = (*letters, "drop", str(letter["index"]), *where)
+    refused = subprocess.run(drop, capture_output=True, text=True, check=False, timeout=30)
+    assert "a copy that started from one differs" in refused.stderr.lower()
+    assert [one["restarts"] for one in statuses(noted.cluster)[1:]] == [0, 0]
+    subprocess.run((*drop, "--force"), check=True, timeout=30)
+    noted.cluster.wait_ready()
+    assert noted.are_all_there()
+
+
 def test_what_only_a_read_shows_keeps_the_log_and_outlives_a_restart(clusters: Clusters) -> None:
     """The snapshot leaves it out, so exports are equal. One replica has seen the read, and all have to know it."""
     noted = Noted(clusters)

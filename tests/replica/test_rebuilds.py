@@ -10,6 +10,7 @@ from tests.replica.parts import command
 from tests.replica.three import THREE, Three
 
 from outlive import limits
+from outlive.replica.letters import AFTER_A_RESTORE
 from outlive.replica.majority import Trouble
 from outlive.replica.rebuilds import DIFFERENCES_MAX, LOADING, Rebuilds
 from outlive.types import Outcome
@@ -42,6 +43,17 @@ async def test_twice_at_one_command_is_too_often_and_what_moves_is_named(three: 
     assert (is_given_up(three), rebuilds.pause) == (False, 0)
     assert rebuilds.judge(differs(4, body=b"a", etag=b"2"), 1) == "command 4 (POST /orders): etag"
     assert is_given_up(three)
+
+
+@pytest.mark.parametrize(
+    ("restored", "second", "blamed"), [(True, b"a", True), (True, b"b", False), (False, b"a", False)]
+)
+async def test_one_wrong_answer_after_each_restore_is_put_down_to_the_snapshot(
+    rebuilds: Rebuilds, restored: bool, second: bytes, blamed: bool
+) -> None:
+    rebuilds.was_restored = lambda: restored
+    rebuilds.judge(differs(4, body=b"a"), 0)
+    assert rebuilds.judge(differs(4, body=second), 1).endswith(AFTER_A_RESTORE) is blamed
 
 
 async def test_clients_wait_again_for_a_copy_that_has_healed(three: Three, rebuilds: Rebuilds) -> None:

@@ -13,9 +13,10 @@ What a drop does depends on the letter:
     ends later                  SetAside    the same                    not forced: it undoes what was answered
     set aside                   Resume      this copy has forgotten it
     one copy `alone` failed     Resume      the same                    writes are refused because of it by now
-    the copies differ           Resume      the log ends the halt       most copies lack a write, unless forced
+    the copies differ           Resume      the log ends the halt       most copies lack a write, or the snapshots
+                                                                        may lack state; unless forced
 
-The refusals of a Resume are decided in the log (`Rulings.ignores`), since a copy may fail just before it.
+A lacking write or a changed letter is found in the log (`Rulings.ignores`), since a copy may fail just before the note.
 
 Whoever may read these pages reads what clients sent. So a request that a web page could have sent is refused, and on
 loopback one for another host too: a page may have had its own name lead here (DNS rebinding).
@@ -41,7 +42,7 @@ from outlive.protocols.requests import Request
 from outlive.replica.apply import Applier
 from outlive.replica.desk import AnswerDesk
 from outlive.replica.halts import Ruling
-from outlive.replica.letters import Letter, is_halt, letter
+from outlive.replica.letters import AFTER_A_RESTORE, LACKS_STATE_HINT, Letter, is_halt, letter
 from outlive.replica.notes import Note, Resume, SetAside
 from outlive.types import Call, Index, Outcome, Reply
 
@@ -230,6 +231,8 @@ class DeadLetters:
         That one may be undecided, or end the service after its answer: then an acknowledged write is taken back.
         """
         index = kept.index
+        if kept.halts and self._snapshots_may_lack_state() and not force:
+            return _WOULD_RESTORE
         if index != self._awaits_operator:
             return await self._forget(kept, force=force)
         if self._rulings.fatal is not None and not force:
@@ -237,6 +240,10 @@ class DeadLetters:
         if not await self._order(SetAside(index, has_retrial=True), lambda: index == self._awaits_operator):
             return _UNKNOWN
         return _json({"index": index, "done": "set aside"}) if self._rulings.of(index) else _ANSWERED
+
+    def _snapshots_may_lack_state(self) -> bool:
+        """Any copy's word will do. The letter has only the last one, which may be from after a change of version."""
+        return any(note.differing.endswith(AFTER_A_RESTORE) for note in self._rulings.unable.values())
 
     async def _forget(self, kept: Letter, *, force: bool) -> Outcome:
         note, still_kept = Resume(kept.index, for_good=kept.cause != "alone", force=force), self._still_kept(kept)
@@ -306,6 +313,12 @@ _WOULD_LOSE = problem(
     "would_lose",
     "Most copies have failed at an acknowledged write when they executed it again",
     "mend that first, or the write is lost; then drop it with --force (?force=true)",
+)
+_WOULD_RESTORE = problem(
+    409,
+    "would_lose",
+    "A drop rebuilds all copies from a snapshot, and a copy that started from one differs",
+    f"{LACKS_STATE_HINT}; once that is mended or ruled out, drop it with --force (?force=true)",
 )
 _WOULD_UNDO = problem(
     409,

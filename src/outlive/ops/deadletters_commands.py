@@ -24,7 +24,7 @@ Index = Annotated[int, typer.Argument(min=1, help="Its number, as `outlive deadl
 Indices = Annotated[list[int], typer.Argument(min=1, help="Their numbers, as `outlive deadletter list` shows them.")]
 Force = Annotated[
     bool,
-    typer.Option("--force", help="Also if that undoes an acknowledged write, or loses one at which most copies fail."),
+    typer.Option("--force", help="Also if that undoes an acknowledged write, or may lose one."),
 ]
 
 

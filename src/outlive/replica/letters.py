@@ -13,6 +13,13 @@ from outlive.protocols.problems import problem
 from outlive.replica.notes import Cause
 from outlive.types import Command, Index, Outcome
 
+AFTER_A_RESTORE = ", alike after each start from a snapshot"
+"""Ends `differing` if a restored copy gave one wrong answer each time. Chance would not do that; missing state does."""
+LACKS_STATE_HINT = (
+    "the likely cause is a snapshot that leaves state out, such as a next id; copies that were never restored may"
+    " still hold it, so don't stop them before you have read 'If an export forgets state' in docs/snapshots.md"
+)
+
 
 class Letter(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A command that was set aside, or that was executed and causes trouble since; and why."""
@@ -86,17 +93,25 @@ def is_halt(outcome: Outcome) -> bool:
     return outcome.status == 503 and b'"not_deterministic"' in outcome.body
 
 
+def _way_out(halt: Letter) -> str:
+    if halt.differing.endswith(AFTER_A_RESTORE):
+        return LACKS_STATE_HINT
+    likely = _LIKELY.get(halt.differing.split(",")[0].lower(), "clocks, random numbers or ids made by each copy")
+    causes = f"the likely cause is {likely}; " if halt.head else ""  # why tells it
+    return (
+        f"{causes}if a new version began this, go back to the old one, else mend it or ignore the field; writes are"
+        f" refused until you then run `outlive deadletter drop {halt.index}`"
+    )
+
+
 def refusal_for(letter: Letter) -> Outcome:
     """Return what the sender of a command is told that was set aside because of `letter`; the same at every replica."""
     if not letter.halts:
         hint = f"it had no effect, unless an operator has retried it since: `outlive deadletter show {letter.index}`"
         return problem(502, "set_aside", letter.why, hint)
-    likely = _LIKELY.get(letter.differing.split(",")[0].lower(), "clocks, random numbers or ids made by each copy")
-    causes = f"the likely cause is {likely}; " if letter.head else ""  # why tells it
     hint = (
-        f"{causes}if a new version began this, go back to the old one, else mend it or ignore the field; writes are"
-        f" refused until you then run `outlive deadletter drop {letter.index}`; this attempt was not executed: send it"
-        " again after the drop, under a new key if it then comes back with `Idempotency-Replayed: true`"
+        f"{_way_out(letter)}; this attempt was not executed: send it again after the drop, under a new key if it then"
+        " comes back with `Idempotency-Replayed: true`"
     )
     title = letter.why
     while True:  # a longer refusal would be stored without its body, and a retry would not get its code

@@ -14,7 +14,7 @@ from collections.abc import Callable
 import structlog
 
 from outlive import limits
-from outlive.replica.letters import request_line
+from outlive.replica.letters import AFTER_A_RESTORE, request_line
 from outlive.replica.majority import Majority, Trouble
 from outlive.types import Index
 
@@ -33,6 +33,8 @@ class Rebuilds:
     def __init__(self, majority: Majority) -> None:
         self.go_back: Callable[[Index, str], bool] = lambda command, request: False
         """Has the copy start from before its snapshot, because of this request; False if it can't."""
+        self.was_restored: Callable[[], bool] = lambda: False
+        """Whether the service started from a snapshot that its own version took."""
         self._majority = majority
         self.reset()
 
@@ -81,6 +83,9 @@ class Rebuilds:
     def _give_up(self, trouble: Trouble) -> str:
         """Tell all replicas, and return what differs."""
         differing = _moving_part(self._last, trouble) or trouble.why
+        is_alike = bool(trouble.parts) and (trouble.at, trouble.parts) == (self._last.at, self._last.parts)
+        if is_alike and not trouble.undone and self.was_restored():  # a drop that undoes a write takes force anyway
+            differing += AFTER_A_RESTORE
         log.error("this copy can't be kept the same", index=trouble.at, differing=differing)
         self._majority.disown(
             trouble.at, trouble.request, differing, body=trouble.body, time_ms=trouble.time_ms, undone=trouble.undone

@@ -100,6 +100,7 @@ class Recovery:
         self._rebuilds = Rebuilds(self._majority)
         if restorer is not None:
             self._rebuilds.go_back = restorer.go_back
+            self._rebuilds.was_restored = restorer.has_restored_own
             self._majority.rulings.on_undone_before_log = functools.partial(self._need_snapshot_after, restorer)
         self._inquest = Inquest(applier, pool)
         applier.on_call_failed = self._failed.put_nowait

@@ -45,8 +45,8 @@ OLD_VERSION_LACKS = "the version that took this snapshot left state out, so an e
 ROLLED_BACK = "a later version took this snapshot, so this one starts from its own and executes the writes since"
 LACKS_STATE = "a start from a snapshot changes the answer to %s, and an earlier start does not: mend the export"
 MAY_BE_MENDED = (
-    "another version took that snapshot, so an earlier start is tried: if this one has mended the export, all is well"
-    " once its first drill has passed"
+    "another version took that snapshot, so an earlier start is tried: if this one has mended the export, and the log"
+    " is still whole, all is well once its first drill has passed"
 )
 TWO_VERSIONS_BACK = "the last version's snapshots have failed, and this one is of a version before that"
 
@@ -131,6 +131,10 @@ class Restorer:
     def has_migrated(self) -> bool:
         """Whether the service was given a snapshot that another version took."""
         return self._restored is not None and self._restored.manifest.version != self.version
+
+    def has_restored_own(self) -> bool:
+        """Say whether the service was given a snapshot that its own version took."""
+        return self._restored is not None and not self.has_migrated
 
     async def newest(self) -> Snapshot | None:
         """Return the snapshot to begin with, verified; None if the log tells everything from the beginning."""
@@ -228,7 +232,7 @@ class Restorer:
         chance, and after a restart of all copies they would serve what came of the wrong ids.
         """
         snapshot = self._restored
-        is_own = snapshot is not None and snapshot.manifest.version == self.version
+        is_own = self.has_restored_own()
         if snapshot and is_own and not self._store.is_proven(snapshot.hash) and self._can_start_before(snapshot):
             self._wrong_answer = self._wrong_answer or _WrongAnswer(snapshot, command, request)
             self._store.doubt(snapshot)
