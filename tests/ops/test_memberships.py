@@ -68,10 +68,13 @@ def test_what_makes_no_sense_is_refused_before_anybody_is_asked(
 
 
 def rows(states: str, answers: str | None) -> list[dict[str, object]]:
-    return [{"name": f"r{i}", "state": state, "answers": answers} for i, state in enumerate(states.split(), 1)]
+    return [
+        {"name": f"r{i}", "state": state, "answers": None if state == "starting" else answers}
+        for i, state in enumerate(states.split(), 1)
+    ]
 
 
-@pytest.mark.parametrize("states", ["ready lagging down", "ready ready ready paused replaying"])
+@pytest.mark.parametrize("states", ["ready lagging down", "ready ready starting", "ready ready ready paused replaying"])
 def test_a_replica_is_needed_if_writes_would_wait_for_a_service(states: str) -> None:
     with pytest.raises(Misuse, match="without r1 too few copies could answer"):
         refuse_if_needed("r1", rows(states, "majority"))

@@ -33,8 +33,9 @@ def refuse_if_needed(name: str, rows: list[dict[str, Any]]) -> None:
     can't answer is never needed, or two of them would each keep the other in.
     """
     able = {row["name"] for row in rows if row["state"] in ("ready", "lagging")}
-    comparing = [row for row in rows if row.get("answers") == "majority"]
-    lacking = ", ".join(row["name"] for row in comparing if row["state"] in ("starting", "replaying", "down"))
+    if not any(row.get("answers") == "majority" for row in rows):  # a sidecar that is starting has not said
+        return
+    lacking = ", ".join(row["name"] for row in rows if row["state"] in ("starting", "replaying", "down"))
     if name in able and lacking and len(able) - 1 < majority(len(rows) - 1):
         what = f"without {name} too few copies could answer: the service of {lacking} is not ready"
         raise Misuse(what, f"wait for that, or first replace or remove {lacking}; nothing was removed")
