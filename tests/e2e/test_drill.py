@@ -164,7 +164,9 @@ def test_a_contract_copy_that_has_lost_a_write_is_found_and_gets_it_back(cluster
     assert re.search("their state at .*/text", refusal["title"])
     (index,) = re.findall(r"deadletter drop (\d+)", refusal["hint"])
     drop = (sys.executable, "-m", "outlive", "deadletter", "drop", index, "--data-dir", noted.cluster.data_dir)
-    subprocess.run(drop, check=True, timeout=30)
+    refused = subprocess.run(drop, capture_output=True, check=False, timeout=30)
+    assert b"may lack state" in refused.stderr  # a drill can't tell this from an export that forgets
+    subprocess.run((*drop, "--force"), check=True, timeout=30)
     noted.until(lambda found: all(one["log_begins"] for one in found), "all have trimmed")
     assert noted.are_all_there()
 
@@ -184,7 +186,7 @@ def test_no_plain_drop_rebuilds_the_last_copies_that_hold_what_the_export_forget
     (letter,) = json.loads(listed.stdout)
     drop = (*letters, "drop", str(letter["index"]), *where)
     refused = subprocess.run(drop, capture_output=True, text=True, check=False, timeout=30)
-    assert "a copy that started from one differs" in refused.stderr.lower()
+    assert "from a snapshot, and that may lack state" in refused.stderr
     assert [one["restarts"] for one in statuses(noted.cluster)[1:]] == [0, 0]
     subprocess.run((*drop, "--force"), check=True, timeout=30)
     noted.cluster.wait_ready()

@@ -56,6 +56,14 @@ async def test_one_wrong_answer_after_each_restore_is_put_down_to_the_snapshot(
     assert rebuilds.judge(differs(4, body=second), 1).endswith(AFTER_A_RESTORE) is blamed
 
 
+async def test_an_earlier_snapshot_that_gives_another_wrong_answer_is_blamed_too(rebuilds: Rebuilds) -> None:
+    """A forgotten total is lower by another amount."""
+    rebuilds.was_restored, rebuilds.go_back = lambda: True, lambda command, request: True
+    for now in (0, 1):
+        rebuilds.judge(differs(4, body=b"30"), now)
+    assert rebuilds.judge(differs(4, body=b"90"), 2).endswith(AFTER_A_RESTORE)
+
+
 async def test_clients_wait_again_for_a_copy_that_has_healed(three: Three, rebuilds: Rebuilds) -> None:
     """Its letter stays until an operator drops it."""
     for now in (0, 1):

@@ -137,7 +137,9 @@ def test_copies_with_a_later_snapshot_begin_before_the_request_like_the_others(
         odds.write_text("2")
         lottery.kill("r2", "app")
         letter = eventually(partial(halting_letter, lottery, "body"), 60, "writes are refused")
-        assert deadletter(lottery, "drop", str(letter["index"])).returncode == 0
+        # To a restored copy, a file that has changed looks like state that its snapshot lacks.
+        assert "may lack state" in deadletter(lottery, "drop", str(letter["index"])).stderr
+        assert deadletter(lottery, "drop", "--force", str(letter["index"])).returncode == 0
         eventually(lambda: add(client, 99).status == 201, 60, "writes go on")
     lottery.settled()
     one, *others = states(lottery, "/numbers")

@@ -42,7 +42,7 @@ from outlive.protocols.requests import Request
 from outlive.replica.apply import Applier
 from outlive.replica.desk import AnswerDesk
 from outlive.replica.halts import Ruling
-from outlive.replica.letters import AFTER_A_RESTORE, LACKS_STATE_HINT, Letter, is_halt, letter
+from outlive.replica.letters import LACKS_STATE_HINT, Letter, blames_snapshot, is_halt, letter
 from outlive.replica.notes import Note, Resume, SetAside
 from outlive.types import Call, Index, Outcome, Reply
 
@@ -178,6 +178,7 @@ class DeadLetters:
             reply = await self._submit(kept, reply.index)
         if self._is_halted(reply) and (halt := self._applier.sessions.halt) is not None:
             hint = f"mend the service, and run `outlive deadletter drop {halt.index}`"  # clients are told to retry
+            hint = LACKS_STATE_HINT if blames_snapshot(halt.differing) else hint
             return problem(503, "not_deterministic", f"All writes are refused. {halt.why}", hint)
         if not reply.index:
             return reply.outcome
@@ -243,7 +244,7 @@ class DeadLetters:
 
     def _snapshots_may_lack_state(self) -> bool:
         """Any copy's word will do. The letter has only the last one, which may be from after a change of version."""
-        return any(note.differing.endswith(AFTER_A_RESTORE) for note in self._rulings.unable.values())
+        return any(blames_snapshot(note.differing) for note in self._rulings.unable.values())
 
     async def _forget(self, kept: Letter, *, force: bool) -> Outcome:
         note, still_kept = Resume(kept.index, for_good=kept.cause != "alone", force=force), self._still_kept(kept)
@@ -317,7 +318,7 @@ _WOULD_LOSE = problem(
 _WOULD_RESTORE = problem(
     409,
     "would_lose",
-    "A drop rebuilds all copies from a snapshot, and a copy that started from one differs",
+    "A drop rebuilds all copies from a snapshot, and that may lack state",
     f"{LACKS_STATE_HINT}; once that is mended or ruled out, drop it with --force (?force=true)",
 )
 _WOULD_UNDO = problem(

@@ -18,6 +18,7 @@ from outlive.ops import checks, client, view
 from outlive.ops.checks import Finding, finding
 from outlive.ops.hosts.others import Others
 from outlive.ops.options import Admin, Color, DataDir, Format, Listener, ProjectFile, Tls, listener, settings
+from outlive.replica.letters import LACKS_STATE_HINT, blames_snapshot
 
 PAUSE_SECONDS = 0.5
 GATHER_SECONDS_MAX = 15.0
@@ -131,6 +132,8 @@ def _state_of(row: view.Row) -> Finding:
 
 def _way_out(trouble: str) -> str:
     is_halt = trouble.startswith("writes are refused")
+    if is_halt and blames_snapshot(trouble):
+        return LACKS_STATE_HINT
     return "mend the service, then drop the letter that `outlive deadletter list` has" if is_halt else "see the log"
 
 

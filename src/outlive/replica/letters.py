@@ -13,10 +13,11 @@ from outlive.protocols.problems import problem
 from outlive.replica.notes import Cause
 from outlive.types import Command, Index, Outcome
 
+MISSING_STATE = "state that the snapshot leaves out"
 AFTER_A_RESTORE = ", alike after each start from a snapshot"
 """Ends `differing` if a restored copy gave one wrong answer each time. Chance would not do that; missing state does."""
 LACKS_STATE_HINT = (
-    "the likely cause is a snapshot that leaves state out, such as a next id; copies that were never restored may"
+    "a likely cause is a snapshot that leaves state out, such as a next id; copies that were never restored may"
     " still hold it, so don't stop them before you have read 'If an export forgets state' in docs/snapshots.md"
 )
 
@@ -93,9 +94,14 @@ def is_halt(outcome: Outcome) -> bool:
     return outcome.status == 503 and b'"not_deterministic"' in outcome.body
 
 
+def blames_snapshot(why: str) -> bool:
+    """Say whether the reason for a halt points at state that snapshots lack, be it found by answers or by a drill."""
+    return AFTER_A_RESTORE in why or MISSING_STATE in why
+
+
 def _way_out(halt: Letter) -> str:
-    if halt.differing.endswith(AFTER_A_RESTORE):
-        return LACKS_STATE_HINT
+    if blames_snapshot(halt.differing):
+        return f"{LACKS_STATE_HINT}; then comes `outlive deadletter drop {halt.index}`"
     likely = _LIKELY.get(halt.differing.split(",")[0].lower(), "clocks, random numbers or ids made by each copy")
     causes = f"the likely cause is {likely}; " if halt.head else ""  # why tells it
     return (

@@ -23,12 +23,12 @@ from outlive.addresses import split_address
 from outlive.protocols.canonical import read_bytes
 from outlive.replica.difference import Difference
 from outlive.replica.fatal_reads import FatalReads
+from outlive.replica.letters import MISSING_STATE
 from outlive.storage.manifest import HASH_BYTES, Sample, chunk_hash
 from outlive.storage.snapshots import Snapshot
 from outlive.types import Call, Index
 
 ANSWER, KEY_ORDER, NO_ANSWER = "its answer", "the order of its keys", "which gets no answer"
-MISSING_STATE = "state that the snapshot leaves out"
 _TURNED_AWAY = (302, 303, 307, 401, 403, 429)
 """A session may have expired since, which says nothing of the state."""
 _NOT_UP = (0, 502, 503, 504)

@@ -37,13 +37,13 @@ from outlive.replica.answers import AnswerDigest, makes_good, without_fields
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applied, Applier
 from outlive.replica.difference import Difference, first_difference
 from outlive.replica.drivers import StateDriver
-from outlive.replica.letters import request_line
+from outlive.replica.letters import MISSING_STATE, request_line
 from outlive.replica.majority import Majority
 from outlive.replica.omissions import ONE_BY_ONE_MAX, choose
 from outlive.replica.options import CopyOptions
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import Restorer
-from outlive.replica.samples import ANSWER, MISSING_STATE, NO_ANSWER, Probed, Samples
+from outlive.replica.samples import ANSWER, NO_ANSWER, Probed, Samples
 from outlive.replica.service import Service
 from outlive.replica.sessions import SessionTable
 from outlive.replica.starter import Starter
