@@ -6,6 +6,7 @@ import asyncio
 import itertools
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -424,4 +425,25 @@ async def test_a_draft_that_is_just_being_opened_at_the_end_is_removed(
     await until(opened.is_set)
     asyncio.get_running_loop().call_soon(go_on.set)
     await copy.checkpoints.close()
+    assert not [*copy.store._directory.glob("*.new")]
+
+
+async def test_a_draft_that_has_just_failed_at_the_end_is_removed(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The thread that is to remove it has not started yet, so the cancellation keeps it from running."""
+    loop, go_on, failed = asyncio.get_running_loop(), threading.Event(), asyncio.Event()
+    one_thread = ThreadPoolExecutor(1)
+    loop.set_default_executor(one_thread)
+
+    def fail(sink: Sink) -> None:
+        one_thread.submit(loop.call_soon_threadsafe, failed.set)
+        one_thread.submit(go_on.wait, 10)
+        raise Misbehaviour("the service has ended")
+
+    monkeypatch.setattr(copy.checkpoints._driver, "capture", fail)
+    copy.run()
+    copy.deliver(*range(1, 16))
+    await failed.wait()
+    await copy.ready(15)
+    await copy.checkpoints.close()
+    go_on.set()
     assert not [*copy.store._directory.glob("*.new")]

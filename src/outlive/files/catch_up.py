@@ -21,6 +21,7 @@ from outlive.files.changes import frame, pieces, read_frames
 from outlive.files.image import Image
 from outlive.files.mirror import ImageBroken, Mirror
 from outlive.ordering import Ordering
+from outlive.replica.checkpoints import Draft
 from outlive.replica.drivers import PiecesReader
 from outlive.replica.transfer import Transfer
 from outlive.storage.manifest import Chunk, Facts, Manifest
@@ -119,21 +120,17 @@ class CatchUp:
 
     async def _pack(self) -> None:
         place = self._mirror.stored
-        writer = await asyncio.to_thread(self._store.writer)
         try:
-            image = await asyncio.to_thread(_write_image, writer, self._mirror.image)
-            writer.write(msgspec.msgpack.encode(place))
-            facts = Facts(place.base, place.membership, 0, b"", True, 0)
-            manifest = Manifest(self._cluster, DRIVER, facts, image, writer.end_part())
-            snapshot = await asyncio.to_thread(writer.commit, manifest)
+            async with Draft(self._store) as writer:
+                image = await asyncio.to_thread(_write_image, writer, self._mirror.image)
+                writer.write(msgspec.msgpack.encode(place))
+                facts = Facts(place.base, place.membership, 0, b"", True, 0)
+                manifest = Manifest(self._cluster, DRIVER, facts, image, writer.end_part())
+                snapshot = await asyncio.to_thread(writer.commit, manifest)
         except Misbehaviour as error:
-            writer.abandon()
             self._too_large_until = asyncio.get_running_loop().time() + TOO_LARGE_SECONDS
             log.error("a replica that is behind can't be given the files", why=str(error))
             return
-        except BaseException:
-            writer.abandon()
-            raise
         self._store.pin(snapshot.hash)
         log.info("packed the image for a peer", index=snapshot.index, bytes=snapshot.size)
 

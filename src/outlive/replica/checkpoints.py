@@ -236,10 +236,9 @@ class Checkpoints:
         """Return a new snapshot; None if the service may have been another one by the time its state was read."""
         loop = asyncio.get_running_loop()
         since, bans = loop.time(), self._store.bans
-        writer: SnapshotWriter | None = None
-        try:
+        async with contextlib.AsyncExitStack() as stack:
             try:
-                writer = await _new_writer(self._store)
+                writer = await stack.enter_async_context(Draft(self._store))
                 service = await asyncio.to_thread(_capture, self._driver, writer)
                 # Only now: a service that closes its database after an answer would disturb the capture.
                 samples = await asyncio.to_thread(self.samples.take, facts.base.index) if self.samples else ()
@@ -250,40 +249,52 @@ class Checkpoints:
             if self.has_new_worker is not None and await asyncio.to_thread(self.has_new_worker):
                 raise Misbehaviour("the service has a new worker, which may be empty", "`outlive kill` it, not reload")
             chunks = await asyncio.to_thread(_write_sessions, writer, sessions)
-            await asyncio.sleep(limits.CHECKPOINT_SETTLE_SECONDS)
-            while stretch == self._applier.stretch and self._agreement.confirmed < facts.base.index:
-                await asyncio.sleep(limits.SWEEP_SECONDS)  # what the majority may undo is never restored
-            if self._agreement.differs:
-                raise Misbehaviour("the copy differs from the majority")
-            if stretch != self._applier.stretch or self._halted or self.is_dying():
-                await asyncio.to_thread(writer.abandon)
+            if not await self._is_confirmed(facts.base.index, stretch):
                 return None
-            if not self._agreement.secure():  # a start from this snapshot would drop them
-                raise StorageBroken("the answers up to there can't be written to the disk")
             manifest = Manifest(self._cluster, self._driver.name, facts, service, chunks, self.version, samples)
             snapshot = await asyncio.to_thread(writer.commit, manifest)
-            if self._halted or bans != self._store.bans:  # those that were there are banned already
-                self._store.ban(snapshot.index, snapshot.index)
-                return None
-            return snapshot
-        except (OutliveError, OSError):
-            if writer is not None:
-                await asyncio.to_thread(writer.abandon)
-            raise
+        if self._halted or bans != self._store.bans:  # those that were there are banned already
+            self._store.ban(snapshot.index, snapshot.index)
+            return None
+        return snapshot
+
+    async def _is_confirmed(self, index: Index, stretch: int) -> bool:
+        """Wait for a majority's answers up to `index`, and say whether the state that was read there may be kept."""
+        await asyncio.sleep(limits.CHECKPOINT_SETTLE_SECONDS)
+        while stretch == self._applier.stretch and self._agreement.confirmed < index:
+            await asyncio.sleep(limits.SWEEP_SECONDS)  # what the majority may undo is never restored
+        if self._agreement.differs:
+            raise Misbehaviour("the copy differs from the majority")
+        if stretch != self._applier.stretch or self._halted or self.is_dying():
+            return False
+        if not self._agreement.secure():  # a start from this snapshot would drop them
+            raise StorageBroken("the answers up to there can't be written to the disk")
+        return True
+
+
+class Draft:
+    """Gives an `async with` block the writer of a new snapshot, and removes the file unless the block commits it."""
+
+    def __init__(self, store: SnapshotStore) -> None:
+        self._store = store
+
+    async def __aenter__(self) -> SnapshotWriter:
+        opening = asyncio.create_task(asyncio.to_thread(self._store.writer))
+        try:
+            self._writer = await asyncio.shield(opening)
         except asyncio.CancelledError:
-            if writer is not None:
-                writer.abandon()  # under the hands of the thread that writes, which fails at that, unheard
+            (await opening).abandon()  # its thread goes on, and opens the file
             raise
+        return self._writer
 
-
-async def _new_writer(store: SnapshotStore) -> SnapshotWriter:
-    """Its thread goes on if this is cancelled, and would leave a file open that nobody knows of."""
-    opening = asyncio.create_task(asyncio.to_thread(store.writer))
-    try:
-        return await asyncio.shield(opening)
-    except asyncio.CancelledError:
-        (await opening).abandon()
-        raise
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if self._writer.committed or isinstance(error, GeneratorExit):  # the event loop is gone then
+            return
+        try:
+            await asyncio.to_thread(self._writer.abandon)  # a large file takes time to remove
+        except asyncio.CancelledError:
+            self._writer.abandon()  # a thread that had not started yet never will
+            raise
 
 
 def _capture(driver: StateDriver, writer: SnapshotWriter) -> tuple[Chunk, ...]:

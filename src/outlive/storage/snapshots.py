@@ -201,6 +201,7 @@ class SnapshotWriter:
         self._chunks: list[Chunk] = []
         self._size = 0
         self._unsynced: int | None = None
+        self.committed = False
 
     @property
     def written(self) -> int:
@@ -238,6 +239,7 @@ class SnapshotWriter:
             self._file.flush()
             os.fsync(self._file.fileno())
         self._store.adopt(snapshot)
+        self.committed = True
         return snapshot
 
     def abandon(self) -> None:
