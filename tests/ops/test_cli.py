@@ -204,6 +204,13 @@ def test_garbage_is_collected_again_once_all_is_loaded(arguments: list[str]) -> 
     assert done.stdout.splitlines()[-1] == "True True"
 
 
+def test_a_sidecar_loads_nothing_for_terminals() -> None:
+    command = [sys.executable, "-X", "importtime", "-m", "outlive", "sidecar", "--config", "none.toml"]
+    lines = subprocess.run(command, capture_output=True, text=True).stderr.splitlines()
+    loaded = {line.rpartition("|")[2].strip() for line in lines}
+    assert loaded & {"structlog", "rich.console", "typer"} == {"structlog"}
+
+
 def test_the_reader_may_leave(home: Path) -> None:
     directory = RunDirectory(home / "d")
     directory.path.mkdir()

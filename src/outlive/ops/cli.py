@@ -42,6 +42,7 @@ def _dispatch(arguments: list[str]) -> int:
     match arguments:
         case ["sidecar", "--config", file, *flags] if flags in ([], ["--has-run"]):
             with _loading():
+                _load_structlog_without_rich()
                 from outlive.ops.sidecar import main as be_sidecar
 
             return be_sidecar(Path(file), has_run=bool(flags))
@@ -61,6 +62,15 @@ def _loading() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+def _load_structlog_without_rich() -> None:
+    """A sidecar logs JSON. structlog would import rich for its console, and that takes a quarter of all imports."""
+    sys.modules["rich"] = None  # type: ignore[assignment]
+    try:
+        import structlog  # noqa: F401
+    finally:
+        del sys.modules["rich"]
 
 
 def _tell(error: OutliveError) -> int:
