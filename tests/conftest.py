@@ -11,6 +11,9 @@ from hypothesis import HealthCheck, settings
 settings.register_profile("busy", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("busy")
 
+# Python's default is to look for cycles after every 700 new objects. That takes a tenth of the simulator's time.
+gc.set_threshold(50_000)
+
 SLOW = ("services", "machines", "kubernetes")
 """Directories whose tests are all slow."""
 

@@ -25,12 +25,14 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 import psutil
+import pytest
 from tests.apps.service import COMMANDS
 
 from outlive.ops import cross_check
 from outlive.ops.procs import die_with_parent
 
-COUNTERS = ("counter-python", "counter-node")
+COUNTERS = ("counter-python", pytest.param("counter-node", marks=pytest.mark.slow))
+"""For tests that run with both. `make test` has time for one."""
 
 STATUS_PAUSE_SECONDS = 0.15
 """Between two looks at replicas that start or replay. A look costs 10 ms of the processor that they need."""

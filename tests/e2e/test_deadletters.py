@@ -97,6 +97,7 @@ def test_writes_are_refused_until_an_operator_has_seen_why(clusters: Clusters) -
     eventually(lambda: orders(cluster) == [["tea", "milk"]] * 3, 30, "all copies are equal")
 
 
+@pytest.mark.slow
 def test_what_may_differ_and_how_long_a_call_may_take_are_for_the_operator_to_say(clusters: Clusters) -> None:
     settings = ("--ignored-fields", "X-Ticket", "--call-seconds", "0.5")
     cluster = clusters.start(UVICORN, *settings, *OPTIONS, project=PROJECT)

@@ -134,6 +134,7 @@ def test_what_can_not_be_replicated_is_refused(project: Path, tmp_path: Path, fi
     assert refused.stderr.startswith(f"error: {why} - --files")
 
 
+@pytest.mark.slow
 def test_a_whole_project_runs_where_it_is(clusters: Clusters, project: Path) -> None:
     """Its database lies beside its code, and the user goes on working there."""
     shutil.copy(NOTES, project)

@@ -87,6 +87,7 @@ def test_no_path_lets_a_copy_or_a_hook_write_to_the_users_project(clusters: Clus
     assert "Read-only file system" in cluster.log()
 
 
+@pytest.mark.slow
 def test_another_version_does_not_execute_what_the_old_one_answered(clusters: Clusters, project: Path) -> None:
     command = (sys.executable, "app.py")
     cluster = clusters.start(command, project=project)
@@ -113,6 +114,7 @@ def test_another_version_does_not_execute_what_the_old_one_answered(clusters: Cl
     assert kept(clusters.start(command, project=project)) == [[]] * 3, "nothing was asked of the other version"
 
 
+@pytest.mark.slow
 def test_another_version_goes_on_from_the_snapshots_of_a_clean_stop(clusters: Clusters, tmp_path: Path) -> None:
     project = tmp_path / "counter"
     shutil.copytree(Path(COMMANDS["counter-python"][1]).parent, project)

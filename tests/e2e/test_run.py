@@ -79,6 +79,7 @@ def test_status_is_for_people_and_programs(counter: Cluster) -> None:
     assert all(name in table.stdout for name in ("r1", "r2", "r3", "leader"))
 
 
+@pytest.mark.slow
 def test_kill_pause_and_resume_from_the_command_line(counter: Cluster) -> None:
     where = ("--data-dir", str(counter.data_dir))
     before = counter.replica("r3")

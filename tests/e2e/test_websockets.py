@@ -110,6 +110,7 @@ async def test_a_slow_reader_is_waited_for_and_little_is_held(cluster: Cluster, 
     assert most - before < HELD_BYTES_MAX
 
 
+@pytest.mark.slow
 async def test_the_end_of_the_service_or_of_the_sidecar_is_seen_at_once(
     cluster: Cluster, sockets: AsyncExitStack
 ) -> None:

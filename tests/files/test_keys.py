@@ -199,6 +199,7 @@ async def test_half_an_answer_of_a_dying_service_does_not_pass_for_a_whole_one(t
     writer.close()
 
 
+@pytest.mark.slow
 async def test_nothing_is_done_twice_by_clients_who_ask_until_they_know(trio: Trio) -> None:
     await trio.start()
     told: dict[str, int] = {}

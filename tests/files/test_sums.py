@@ -170,6 +170,7 @@ async def test_where_no_two_replicas_have_the_same_all_say_so_and_go_on(trio: Tr
 
 
 @pytest.mark.usefixtures("often")
+@pytest.mark.slow
 async def test_equal_files_raise_no_alarm(trio: Trio, monkeypatch: pytest.MonkeyPatch) -> None:
     """Though they are written all the time, and replicas are lost in the middle of it."""
     monkeypatch.setattr(limits, "IMAGE_STORE_SECONDS", 0.3)

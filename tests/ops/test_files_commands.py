@@ -156,6 +156,7 @@ def test_nothing_is_answered_once_the_link_to_the_files_was_replaced(cluster: Cl
     assert "kept" in eventually(lambda: read(cluster), 30, "the service is back")
 
 
+@pytest.mark.slow
 def test_a_service_that_outlived_its_run_is_ended_by_the_next(tmp_path: Path) -> None:
     (tmp_path / "project" / "data").mkdir(parents=True)
     started, wrapped = Clusters(tmp_path), ("sh", "-c", '"$@"; true', "sh", *COMMAND)

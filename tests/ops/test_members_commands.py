@@ -110,6 +110,7 @@ def test_replicas_come_and_go_under_load_and_a_new_start_knows_them(
     assert roles(outlive, again) == dict.fromkeys(("r3", "r4", "r5"), "voter")
 
 
+@pytest.mark.slow
 def test_a_removal_that_would_lose_the_quorum_is_refused(start: Callable[..., Running], outlive: Outlive) -> None:
     run = start("--replicas", "3")
     before = run.wait(lambda rows: all_in("ready")(rows) and leaders(rows))

@@ -166,6 +166,7 @@ def test_files_are_named_and_looked_into(pair: Pair) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_a_client_may_name_a_path_that_is_deeper_than_python_recurses(pair: Pair, tmp_path: Path) -> None:
     deep = "a/" * 1100
     for place in pair.places:

@@ -26,6 +26,7 @@ def test_a_batch_prints_sums_and_hits_and_is_clean(capsys: pytest.CaptureFixture
     assert "commands 0" not in out
 
 
+@pytest.mark.slow
 def test_reports_come_in_the_order_of_the_seeds_and_equal_those_run_alone() -> None:
     reports = spread(run, [Scenario("paxos", seed) for seed in (7, 5, 6)])
     assert [report.seed for report in reports] == [7, 5, 6]
