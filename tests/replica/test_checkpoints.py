@@ -20,7 +20,7 @@ from outlive import limits
 from outlive.errors import Misbehaviour
 from outlive.replica import kept_ledger
 from outlive.replica.apply import Applied, Mark
-from outlive.replica.checkpoints import Schedule
+from outlive.replica.checkpoints import Draft, Schedule
 from outlive.replica.drivers import Sink
 from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.retrials import Retrial
@@ -426,6 +426,15 @@ async def test_a_draft_that_is_just_being_opened_at_the_end_is_removed(
     asyncio.get_running_loop().call_soon(go_on.set)
     await copy.checkpoints.close()
     assert not [*copy.store._directory.glob("*.new")]
+
+
+async def test_a_draft_that_can_not_be_opened_hides_no_cancellation(copy: Copy, tmp_path: Path) -> None:
+    copy.store._directory = tmp_path / "gone"
+    opening = asyncio.create_task(Draft(copy.store).__aenter__())
+    await asyncio.sleep(0)
+    opening.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await opening
 
 
 async def test_a_draft_that_has_just_failed_at_the_end_is_removed(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:

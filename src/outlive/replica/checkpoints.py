@@ -283,7 +283,8 @@ class Draft:
         try:
             self._writer = await asyncio.shield(opening)
         except asyncio.CancelledError:
-            (await opening).abandon()  # its thread goes on, and opens the file
+            with contextlib.suppress(OSError):  # it would take the place of the cancellation
+                (await opening).abandon()  # its thread goes on, and opens the file
             raise
         return self._writer
 
