@@ -16,7 +16,7 @@ from outlive import limits
 from outlive.ops.view import doubts
 from outlive.replica import kept_ledger, majority
 from outlive.replica.agreement import FAILS_AGAIN
-from outlive.replica.answers import UNKNOWN
+from outlive.replica.answers import NOT_EXECUTED, UNKNOWN
 from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.halts import Ruling
 from outlive.replica.letters import letter
@@ -183,6 +183,22 @@ async def test_all_that_refuses_writes_is_taken_over_from_a_snapshot(tmp_path: P
     ruling = view.rulings.of(5)
     assert ruling is not None
     assert ruling.blamed == 2
+
+
+async def test_parted_states_halt_writes_though_the_snapshot_ends_at_a_dropped_letter(tmp_path: Path) -> None:
+    three = Three(tmp_path, 2)
+    for me in three.views:
+        three.answer(me, 1)
+    view = three.views[ONE]
+    view.rulings.tell(SetAside(2, has_retrial=False))
+    view.rulings.tell(Resume(2))
+    await until(lambda: all(one.ahead.known == 4 for one in three.views.values()))
+    for one in three.views.values():
+        one.record(2, command(2), Outcome(502, b"", b""), NOT_EXECUTED, more=False)
+    await until(lambda: view.agreement.agreed == 2)
+    view.disown_state(2, "their state at /id", 0)
+    await until(lambda: view.rulings.halting)
+    assert view.rulings.halting == Ruling(1, "differs", "their state at /id", 1)
 
 
 async def test_a_copy_that_can_not_be_kept_the_same_halts_writes_everywhere(tmp_path: Path) -> None:

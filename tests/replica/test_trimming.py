@@ -58,6 +58,14 @@ def test_the_log_is_trimmed_once(ordering: MemoryOrdering, tmp_path: Path) -> No
     assert one._store.log_start() == 40  # type: ignore[union-attr]
 
 
+def test_no_log_is_cut_once_snapshots_are_known_to_lack_state(ordering: MemoryOrdering, tmp_path: Path) -> None:
+    """A drill may have proven one by luck, before a read showed it."""
+    one = trimmer(ordering, tmp_path, {})
+    one.lacks_state = lambda: True
+    one.look()
+    assert ordering.base.slot == 0
+
+
 def test_who_is_no_member_holds_nothing_back(ordering: MemoryOrdering, tmp_path: Path) -> None:
     trimmer(ordering, tmp_path, {ReplicaId(4): 10}).look()
     assert ordering.base.slot == 40

@@ -1,8 +1,8 @@
 """Answers by majority: which answers the copies agree on, and who differs.
 
 Every copy tells the others the digest of each answer, in index order. An index is *agreed* once a majority of the
-present voters told the same digest, and everything before it is agreed too. What rests on a command leaves this replica
-only when the command is agreed and this copy gave the agreed answer: answers, reads that may have seen it, snapshots.
+present voters told the same digest, and everything before it is agreed too. Answers, snapshots and reads of mode `read`
+leave this replica only when each command that they rest on is agreed, and this copy gave the agreed answer.
 
     this copy gave another answer than the majority,    `on_wrong_answer`: it has to leave service and be rebuilt
     or than before, or executed what is set aside

@@ -424,6 +424,12 @@ class Majority:
         note = Unrepeatable(self._me, index, request, differing, undone, equal_until, body, time_ms=time_ms)
         self.rulings.disown(note)
 
+    def disown_state(self, last: Index, differing: str, equal_until: Index) -> None:
+        """The same, if a drill has found that copies hold different states after the command at `last`."""
+        while self.agreement.was_set_aside(last):
+            last -= 1  # that one changed nothing, and its own letter would be overwritten, or its drop taken for ours
+        self.disown(last, b"", differing, equal_until=equal_until)
+
     def mark_sound_until(self, last: Index) -> None:
         """Take note that the service holds the commands up to `last`, and nothing else."""
         self.may_hold = last

@@ -1,4 +1,4 @@
-"""While copies may hold different states, one of them answers all reads.
+"""While copies may hold different states, one of them answers all reads but those of mode `stale` or `pass`.
 
 Writes are refused then. If each copy went on reading its own state, a client would see ids and times change with the
 replica that it happens to ask. So replicas tell each other since when their service has run, and pass reads on to the

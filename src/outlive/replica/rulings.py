@@ -218,8 +218,8 @@ class Rulings:
 
     def next_set_aside(self, first: Index) -> Index:
         """Return the first command from `first` on that is set aside; FOR_EVER if none is."""
-        if not (self._single or self.halts):
-            return FOR_EVER  # asked several times for each command
+        if first > self._last_single:  # asked several times for each command, so old letters must not cost anything
+            return self.halts.next(first) if self.halts else FOR_EVER
         return min((*(index for index in self._single if index >= first), self.halts.next(first)))
 
     def has_to_answer_anew(self, last: Index) -> bool:
@@ -361,6 +361,7 @@ class Rulings:
         """Forget what the notes have said. Called at the start, and whenever the log is read from another place."""
         self._reports: dict[Index, dict[ReplicaId, Report]] = {}
         self._single: dict[Index, Ruling] = {}
+        self._last_single: Index = 0
         self.halts = Halts(self._before.letters.values())
         self._set_aside_notes: set[Index] = set()
         """Of the notes in `retrials`, those that set a command aside. The others end a halt."""
@@ -486,6 +487,7 @@ class Rulings:
             self.halts.begin(ruling.blamed, ruling)
         else:
             self._single[ruling.blamed] = ruling
+            self._last_single = max(self._last_single, ruling.blamed)
         self._suspects.pop(ruling.blamed, None)
         if self.fatal is not None and self.fatal.index == ruling.blamed:
             self.fatal = None

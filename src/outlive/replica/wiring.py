@@ -174,10 +174,12 @@ class Copy:
             if read_back is not None:
                 self.drill.review = read_back.review
             self.checkpoints.on_taken = self.drill.on_checkpoint
-            self.drill.on_parted = lambda parted: majority.disown(
-                parted.last, b"", f"their state at {parted.where} ({parted.cause})", equal_until=parted.equal_until
+            self.drill.on_parted = lambda parted: majority.disown_state(
+                parted.last, f"their state at {parted.where} ({parted.cause})", parted.equal_until
             )
-        return Trimmer(ordering, store, lambda: applier.point, transfer.live)
+        trimmer = Trimmer(ordering, store, lambda: applier.point, transfer.live)
+        trimmer.lacks_state = lambda: read_back is not None and read_back.misread.found is not None
+        return trimmer
 
     @property
     def snapshot_doubt(self) -> str:
