@@ -171,7 +171,7 @@ def test_a_contract_copy_that_has_lost_a_write_is_found_and_gets_it_back(cluster
     assert noted.are_all_there()
 
 
-def test_no_plain_drop_rebuilds_the_last_copies_that_hold_what_the_export_forgets(clusters: Clusters) -> None:
+def test_no_plain_drop_or_stop_ends_the_last_copies_that_hold_what_the_export_forgets(clusters: Clusters) -> None:
     """No like comes while drills run, so they pass. The restored copy was taken for one that goes by chance."""
     noted = Noted(clusters)
     with PersistentClient(noted.cluster.urls()[1:]) as client:
@@ -187,6 +187,12 @@ def test_no_plain_drop_rebuilds_the_last_copies_that_hold_what_the_export_forget
     drop = (*letters, "drop", str(letter["index"]), *where)
     refused = subprocess.run(drop, capture_output=True, text=True, check=False, timeout=30)
     assert "from a snapshot, and that may lack state" in refused.stderr
+    status, stop = (
+        subprocess.run((*letters[:-1], verb, *where), capture_output=True, text=True, check=False, timeout=30)
+        for verb in ("status", "stop")
+    )
+    assert "don't stop them" in status.stdout
+    assert (stop.returncode, "a stop would lose it" in stop.stderr) == (2, True)
     assert [one["restarts"] for one in statuses(noted.cluster)[1:]] == [0, 0]
     subprocess.run((*drop, "--force"), check=True, timeout=30)
     noted.cluster.wait_ready()

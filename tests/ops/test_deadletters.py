@@ -20,10 +20,11 @@ from outlive.protocols.fields import HttpLimits
 from outlive.protocols.requests import Request as Parsed
 from outlive.protocols.requests import RequestParser
 from outlive.replica.agreement import Agreement
-from outlive.replica.letters import Letter
+from outlive.replica.letters import AFTER_A_RESTORE, Letter
 from outlive.replica.majority import MajorityOptions, Trouble
 from outlive.replica.notes import Note, Resume, SetAside, Unrepeatable, note_command, note_of
 from outlive.replica.options import CopyOptions
+from outlive.replica.stand_in import INCOMPLETE
 from outlive.replica.wiring import Copy
 from outlive.types import Batch, Call, Outcome, ReplicaId, Reply
 from outlive.wire import decode_batch
@@ -32,7 +33,14 @@ ME = ReplicaId(1)
 POISON = Call(b"POST", b"POST /poison?token=secret HTTP/1.1\r\nHost: app\r\nContent-Length: 8\r\n", b"password")
 HARMLESS = Call(b"POST", b"POST /orders HTTP/1.1\r\nHost: app\r\nContent-Length: 3\r\n", b"tea")
 
-NOTHING = {"dead_letters": 0, "undecided": 0, "ends_later": False, "had_failed": False, "writes_refused": None}
+NOTHING = {
+    "dead_letters": 0,
+    "undecided": 0,
+    "ends_later": False,
+    "had_failed": False,
+    "writes_refused": None,
+    "snapshots_suspected": False,
+}
 
 
 @pytest.fixture(autouse=True)
@@ -288,7 +296,7 @@ async def test_an_undecided_command_is_set_aside_by_an_operator(
             return True
 
         patched.setattr(host.ordering, "propose", propose)
-        assert (await desk.ask("POST /deadletters/1/drop"))[1]["code"] == "answered", "by others, in that moment"
+        assert (await desk.ask("POST /deadletters/1/drop"))[1]["code"] == "change_unknown", "as in a rebuild"
 
     await until(lambda: desk.letters.summary()["undecided"] and desk.copy.applier.waiting(1))
     assert await desk.ask("POST /deadletters/1/drop") == (200, {"index": 1, "done": "set aside"})
@@ -310,6 +318,13 @@ async def test_an_acknowledged_write_is_undone_only_by_force(desk: Desk) -> None
     status, refusal = await desk.ask(f"POST /deadletters/{reply.index}/drop")
     assert (status, refusal["code"], desk.notes(SetAside)) == (409, "would_lose", 0)
     assert (await desk.ask(f"POST /deadletters/{reply.index}/drop?force=true"))[1]["done"] == "set aside"
+
+
+async def test_a_drop_tells_of_an_answer_that_stands_meanwhile(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+    index, rulings = (await desk.submit(HARMLESS)).index, desk.copy.majority.rulings
+    rulings.fatal = Letter(index, "ends later", "", 0, HARMLESS.method, HARMLESS.head, HARMLESS.body)
+    monkeypatch.setattr(rulings, "tell", lambda note: setattr(rulings, "fatal", None))
+    assert (await desk.ask(f"POST /deadletters/{index}/drop?force=true"))[1]["code"] == "answered"
 
 
 # --- who may ask -----------------------------------------------------------------------------------------------------
@@ -381,6 +396,18 @@ async def test_a_drop_that_may_lose_an_acknowledged_write_has_to_be_forced(desk:
     assert (status, refusal["code"], desk.notes(Resume)) == (409, "would_lose", 0)
     assert (await desk.ask(f"POST /deadletters/{executed}/drop?force=true"))[0] == 200
     await until(lambda: not desk.letters.summary()["writes_refused"])
+
+
+@pytest.mark.parametrize("why", [f"the body{AFTER_A_RESTORE}", f"their state at /id; the likely cause: {INCOMPLETE}"])
+async def test_snapshots_stay_suspected_when_the_copy_that_said_so_tells_of_more(desk: Desk, why: str) -> None:
+    first, second = (await desk.submit(HARMLESS)).index, (await desk.submit(HARMLESS)).index
+    rulings = desk.copy.majority.rulings
+    rulings.tell(Unrepeatable(ME, first, HARMLESS.head, why))
+    rulings.tell(Unrepeatable(ME, second, HARMLESS.head, "etag"))
+    await until(lambda: ME in rulings.unable and rulings.unable[ME].index == second)
+    assert desk.letters.summary()["snapshots_suspected"]
+    status, refusal = await desk.ask(f"POST /deadletters/{first}/drop")
+    assert (status, "may lack state" in refusal["title"], desk.notes(Resume)) == (409, True, 0)
 
 
 async def test_a_drop_is_refused_if_writes_stop_because_of_its_letter_meanwhile(

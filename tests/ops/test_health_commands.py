@@ -6,14 +6,11 @@ import json
 import socket
 from pathlib import Path
 
-import pytest
 from tests.e2e.harness import Clusters
 from tests.free_ports import free_port
 from tests.ops.conftest import Outlive
 
 from outlive.ops import health_commands
-from outlive.replica.letters import AFTER_A_RESTORE
-from outlive.replica.stand_in import INCOMPLETE
 
 
 def test_before_a_start_each_problem_has_a_hint(outlive: Outlive) -> None:
@@ -49,6 +46,7 @@ def test_the_doctor_says_why_a_replica_is_rebuilt() -> None:
     assert health_commands._state_of(row).hint == row["why_rebuilt"]
 
 
-@pytest.mark.parametrize("why", [f"the body{AFTER_A_RESTORE}", f"their state at /id; the likely cause: {INCOMPLETE}"])
-def test_nobody_is_told_to_stop_copies_that_hold_what_snapshots_lack(why: str) -> None:
-    assert "don't stop them" in health_commands._way_out(f"writes are refused: {why}")
+def test_nobody_is_told_to_stop_copies_that_hold_what_snapshots_lack() -> None:
+    trouble = "writes are refused: the body"
+    assert "don't stop them" in health_commands._way_out(trouble, [{}, {"snapshots_suspected": True}])
+    assert "don't stop them" not in health_commands._way_out(trouble, [{"snapshots_suspected": False}])

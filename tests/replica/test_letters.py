@@ -12,7 +12,7 @@ from outlive import limits
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applied, Applier
 from outlive.replica.halts import Ruling
-from outlive.replica.letters import letter, refusal_for
+from outlive.replica.letters import blames_snapshot, letter, refusal_for
 from outlive.replica.notes import Cause
 from outlive.replica.upstream import Upstream
 from outlive.types import Command
@@ -84,3 +84,11 @@ async def test_a_write_that_is_refused_because_of_another_gets_no_letter(service
     await lane.close()
     assert not applier.sessions.letters
     assert "`outlive deadletter drop 1`" in json.loads(applied[1].outcome.body)["hint"]
+
+
+@pytest.mark.parametrize(
+    "as_logged", ["the body, alike after each start from a snapshot", "/id: state that the snapshot leaves out"]
+)
+def test_a_halt_in_an_older_log_still_blames_the_snapshot(as_logged: str) -> None:
+    assert blames_snapshot(as_logged)
+    assert not blames_snapshot("the body")

@@ -64,6 +64,14 @@ async def test_an_earlier_snapshot_that_gives_another_wrong_answer_is_blamed_too
     assert rebuilds.judge(differs(4, body=b"90"), 2).endswith(AFTER_A_RESTORE)
 
 
+async def test_earlier_snapshots_that_go_wrong_ever_sooner_are_blamed_too(rebuilds: Rebuilds) -> None:
+    """The oldest gets only one try, since the copy has differed so often by then."""
+    rebuilds.was_restored, rebuilds.go_back = lambda: True, lambda command, request: command > 3
+    for now, at in enumerate((9, 9, 6, 6)):
+        rebuilds.judge(differs(at, body=b"30"), now)
+    assert rebuilds.judge(differs(3, body=b"30"), 4).endswith(AFTER_A_RESTORE)
+
+
 async def test_clients_wait_again_for_a_copy_that_has_healed(three: Three, rebuilds: Rebuilds) -> None:
     """Its letter stays until an operator drops it."""
     for now in (0, 1):

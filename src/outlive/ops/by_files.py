@@ -158,6 +158,7 @@ class ByFiles:
             "ends_later": False,
             "had_failed": False,
             "writes_refused": None,
+            "snapshots_suspected": False,
             "snapshots": None,
             **dict.fromkeys(("in_flight", "sessions", "tunnels", "submitted", "proposed", "executed"), 0),
         }

@@ -47,6 +47,7 @@ from outlive.ops.options import (
 )
 from outlive.ops.rundir import RunDirectory
 from outlive.ops.sim_commands import sim
+from outlive.replica.letters import LACKS_STATE_PAGE
 from outlive.strict_toml import Sourced
 
 RUN_START_SECONDS_MAX = 330.0
@@ -296,11 +297,17 @@ def resume(replica: Replica, data_dir: DataDir = None) -> None:
 
 
 @app.command()
-def stop(data_dir: DataDir = None) -> None:
+def stop(
+    data_dir: DataDir = None,
+    force: Annotated[bool, typer.Option("--force", help="Stop even if copies may hold what no snapshot has.")] = False,
+) -> None:
     """Drain and end the run of this project."""
     directory = run_directory(data_dir)
     _wait_while_starting(directory)
     info = directory.living()
+    if not force and view.snapshots_may_lack_state(ask(info, "/status")["replicas"]):
+        what = f"writes are refused, and the copies may hold state that no snapshot has - {directory.path}"
+        raise Misuse(what, f"a stop would lose it: read {LACKS_STATE_PAGE}, then add --force")
     ask(info, "/stop", "POST")
     deadline = time.monotonic() + limits.DRAIN_SECONDS_MAX + 5
     while directory.is_held():

@@ -9,13 +9,14 @@
 What a drop does depends on the letter:
 
     the letter                  the note    done when                   refused if
-    undecided                   SetAside    it is a dead letter         it was answered meanwhile
+    undecided                   SetAside    it is a dead letter
     ends later                  SetAside    the same                    not forced: it undoes what was answered
     set aside                   Resume      this copy has forgotten it
     one copy `alone` failed     Resume      the same                    writes are refused because of it by now
     the copies differ           Resume      the log ends the halt       most copies lack a write, or the snapshots
                                                                         may lack state; unless forced
 
+A SetAside that was sent takes effect even if the command is answered meanwhile; the operator is told that it may.
 A lacking write or a changed letter is found in the log (`Rulings.ignores`), since a copy may fail just before the note.
 
 Whoever may read these pages reads what clients sent. So a request that a web page could have sent is refused, and on
@@ -73,6 +74,7 @@ class DeadLetters:
             "ends_later": self._rulings.fatal is not None,
             "had_failed": self._applier.majority.agreement.has_server_error(self._awaits_operator),
             "writes_refused": None if halt is None else halt.why,
+            "snapshots_suspected": halt is not None and self._snapshots_may_lack_state(),
         }
 
     def handle(self, request: Request, respond: Respond) -> None:
@@ -178,7 +180,7 @@ class DeadLetters:
             reply = await self._submit(kept, reply.index)
         if self._is_halted(reply) and (halt := self._applier.sessions.halt) is not None:
             hint = f"mend the service, and run `outlive deadletter drop {halt.index}`"  # clients are told to retry
-            hint = LACKS_STATE_HINT if blames_snapshot(halt.differing) else hint
+            hint = LACKS_STATE_HINT if self._snapshots_may_lack_state() else hint
             return problem(503, "not_deterministic", f"All writes are refused. {halt.why}", hint)
         if not reply.index:
             return reply.outcome
@@ -240,11 +242,16 @@ class DeadLetters:
             return _WOULD_UNDO
         if not await self._order(SetAside(index, has_retrial=True), lambda: index == self._awaits_operator):
             return _UNKNOWN
-        return _json({"index": index, "done": "set aside"}) if self._rulings.of(index) else _ANSWERED
+        if self._rulings.of(index):
+            return _json({"index": index, "done": "set aside"})
+        # A command also stops awaiting the operator while this copy is rebuilt.
+        return _ANSWERED if index <= self._applier.majority.agreement.agreed else _UNKNOWN
 
     def _snapshots_may_lack_state(self) -> bool:
-        """Any copy's word will do. The letter has only the last one, which may be from after a change of version."""
-        return any(blames_snapshot(note.differing) for note in self._rulings.unable.values())
+        """Any copy's word will do. A halt keeps only the first word about its command, `unable` only a copy's last."""
+        words = [one.differing for one in self._rulings.halts.all_in_force]
+        words += (note.differing for note in self._rulings.unable.values())
+        return any(map(blames_snapshot, words))
 
     async def _forget(self, kept: Letter, *, force: bool) -> Outcome:
         note, still_kept = Resume(kept.index, for_good=kept.cause != "alone", force=force), self._still_kept(kept)

@@ -18,7 +18,7 @@ from outlive.ops import checks, client, view
 from outlive.ops.checks import Finding, finding
 from outlive.ops.hosts.others import Others
 from outlive.ops.options import Admin, Color, DataDir, Format, Listener, ProjectFile, Tls, listener, settings
-from outlive.replica.letters import LACKS_STATE_HINT, blames_snapshot
+from outlive.replica.letters import LACKS_STATE_HINT
 
 PAUSE_SECONDS = 0.5
 GATHER_SECONDS_MAX = 15.0
@@ -42,6 +42,8 @@ def status(
     rows = answer["replicas"]
     for line in (*view.progress(rows), *view.troubles(rows), *view.doubts(rows)):
         console.print(line, markup=False, soft_wrap=True)
+    if view.snapshots_may_lack_state(rows):
+        console.print(LACKS_STATE_HINT, markup=False, soft_wrap=True)
 
 
 def wait(
@@ -130,9 +132,9 @@ def _state_of(row: view.Row) -> Finding:
     return finding(row["name"], row["state"], hint, ok=row["state"] == "ready", otherwise="failure")
 
 
-def _way_out(trouble: str) -> str:
+def _way_out(trouble: str, rows: list[view.Row]) -> str:
     is_halt = trouble.startswith("writes are refused")
-    if is_halt and blames_snapshot(trouble):
+    if is_halt and view.snapshots_may_lack_state(rows):
         return LACKS_STATE_HINT
     return "mend the service, then drop the letter that `outlive deadletter list` has" if is_halt else "see the log"
 
@@ -142,7 +144,8 @@ def _living(run: RunConfig, at: Listener) -> list[Finding]:
     found = [*map(_state_of, rows)]
     # A trouble that names a command has its own way out.
     found += [
-        Finding("cluster", "failure", one, "" if "`outlive " in one else _way_out(one)) for one in view.troubles(rows)
+        Finding("cluster", "failure", one, "" if "`outlive " in one else _way_out(one, rows))
+        for one in view.troubles(rows)
     ]
     found += [Finding("cluster", "warning", doubt, "look into it now") for doubt in view.doubts(rows)]
     if not any("seat" in row for row in rows):

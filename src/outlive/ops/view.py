@@ -174,6 +174,11 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     return [*lines, f"dead letters: {count}, see `outlive deadletter list`"] if count else lines
 
 
+def snapshots_may_lack_state(rows: Sequence[Row]) -> bool:
+    """Say whether writes are refused for a reason that points at the snapshots."""
+    return any(row.get("snapshots_suspected") for row in rows)
+
+
 def doubts(rows: Sequence[Row]) -> list[str]:
     """What an operator has to look at, though it may be as it should."""
     lacks = dict.fromkeys(filter(None, (row.get("may_lack") for row in rows)))

@@ -56,9 +56,14 @@ class Halts:
         return next((halt.ruling for halt in self._all if halt.is_in_force), None)
 
     @property
+    def all_in_force(self) -> list[Ruling]:
+        """Return every reason why writes are refused, the oldest first."""
+        return [halt.ruling for halt in self._all if halt.is_in_force]
+
+    @property
     def copies_differ(self) -> bool:
         """Whether they may. If only a request was set aside, they are equal again without it."""
-        return any(halt.is_in_force and halt.ruling.since for halt in self._all)
+        return any(ruling.since for ruling in self.all_in_force)
 
     def of(self, index: Index) -> Ruling | None:
         """Return because of what the command at `index` is refused, None if it is not."""

@@ -13,12 +13,14 @@ from outlive.protocols.problems import problem
 from outlive.replica.notes import Cause
 from outlive.types import Command, Index, Outcome
 
+# Logs hold these two phrases, and `blames_snapshot` looks for them. Reworded, they would miss the halts of older logs.
 MISSING_STATE = "state that the snapshot leaves out"
 AFTER_A_RESTORE = ", alike after each start from a snapshot"
 """Ends `differing` if a restored copy gave one wrong answer each time. Chance would not do that; missing state does."""
+LACKS_STATE_PAGE = "'If an export forgets state' in docs/snapshots.md"
 LACKS_STATE_HINT = (
     "a likely cause is a snapshot that leaves state out, such as a next id; copies that were never restored may"
-    " still hold it, so don't stop them before you have read 'If an export forgets state' in docs/snapshots.md"
+    f" still hold it, so don't stop them before you have read {LACKS_STATE_PAGE}"
 )
 
 
