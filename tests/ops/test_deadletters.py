@@ -402,6 +402,7 @@ async def test_a_drop_that_may_lose_an_acknowledged_write_has_to_be_forced(desk:
 async def test_snapshots_stay_suspected_when_the_copy_that_said_so_tells_of_more(desk: Desk, why: str) -> None:
     first, second = (await desk.submit(HARMLESS)).index, (await desk.submit(HARMLESS)).index
     rulings = desk.copy.majority.rulings
+    rulings.tell(Unrepeatable(ReplicaId(2), first, HARMLESS.head, "etag"))
     rulings.tell(Unrepeatable(ME, first, HARMLESS.head, why))
     rulings.tell(Unrepeatable(ME, second, HARMLESS.head, "etag"))
     await until(lambda: ME in rulings.unable and rulings.unable[ME].index == second)

@@ -19,7 +19,7 @@ from outlive.replica.agreement import FAILS_AGAIN
 from outlive.replica.answers import NOT_EXECUTED, UNKNOWN
 from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.halts import Ruling
-from outlive.replica.letters import letter
+from outlive.replica.letters import MISSING_STATE, letter
 from outlive.replica.majority import Majority, MajorityOptions, Trouble
 from outlive.replica.notes import Report, Resume, SetAside
 from outlive.replica.sessions import SessionTable
@@ -199,6 +199,15 @@ async def test_parted_states_halt_writes_though_the_snapshot_ends_at_a_dropped_l
     view.disown_state(2, "their state at /id", 0)
     await until(lambda: view.rulings.halting)
     assert view.rulings.halting == Ruling(1, "differs", "their state at /id", 1)
+
+
+async def test_a_drills_words_are_kept_though_the_snapshot_ends_at_an_operators_note(tmp_path: Path) -> None:
+    view = Three(tmp_path, 1).views[ONE]
+    view.rulings.tell(SetAside(1, has_retrial=True))
+    await until(lambda: 2 in view.rulings.retrials)
+    view.disown_state(2, f"their state at /id ({MISSING_STATE})", 0)
+    await until(lambda: view.rulings.halting)
+    assert view.rulings.halts.snapshots_suspected
 
 
 async def test_a_copy_that_can_not_be_kept_the_same_halts_writes_everywhere(tmp_path: Path) -> None:

@@ -70,7 +70,7 @@ class Readers(Three):
         return [int(outcome.body) if (outcome := await self.read(me)) else me for me in ALL]
 
     async def differ(self) -> None:
-        self.views[ONE].disown(1, b"", "a place in its state", equal_until=0)
+        self.views[ONE].disown_state(1, "a place in its state", equal_until=0)
         await until(lambda: all(view.rulings.unable for view in self.views.values()))
 
 

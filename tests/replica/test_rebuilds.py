@@ -72,6 +72,14 @@ async def test_earlier_snapshots_that_go_wrong_ever_sooner_are_blamed_too(rebuil
     assert rebuilds.judge(differs(3, body=b"30"), 4).endswith(AFTER_A_RESTORE)
 
 
+async def test_chance_at_a_later_command_is_not_put_down_to_the_snapshot(rebuilds: Rebuilds) -> None:
+    rebuilds.was_restored = lambda: True
+    for now in (0, 1):
+        rebuilds.judge(differs(4, body=b"30"), now)
+    rebuilds.judge(differs(8, etag=b"1"), 2)
+    assert rebuilds.judge(differs(8, etag=b"2"), 3).endswith(": etag")
+
+
 async def test_clients_wait_again_for_a_copy_that_has_healed(three: Three, rebuilds: Rebuilds) -> None:
     """Its letter stays until an operator drops it."""
     for now in (0, 1):

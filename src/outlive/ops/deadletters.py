@@ -43,7 +43,7 @@ from outlive.protocols.requests import Request
 from outlive.replica.apply import Applier
 from outlive.replica.desk import AnswerDesk
 from outlive.replica.halts import Ruling
-from outlive.replica.letters import LACKS_STATE_HINT, Letter, blames_snapshot, is_halt, letter
+from outlive.replica.letters import LACKS_STATE_HINT, Letter, is_halt, letter
 from outlive.replica.notes import Note, Resume, SetAside
 from outlive.types import Call, Index, Outcome, Reply
 
@@ -74,7 +74,7 @@ class DeadLetters:
             "ends_later": self._rulings.fatal is not None,
             "had_failed": self._applier.majority.agreement.has_server_error(self._awaits_operator),
             "writes_refused": None if halt is None else halt.why,
-            "snapshots_suspected": halt is not None and self._snapshots_may_lack_state(),
+            "snapshots_suspected": self._rulings.halts.snapshots_suspected,
         }
 
     def handle(self, request: Request, respond: Respond) -> None:
@@ -180,7 +180,7 @@ class DeadLetters:
             reply = await self._submit(kept, reply.index)
         if self._is_halted(reply) and (halt := self._applier.sessions.halt) is not None:
             hint = f"mend the service, and run `outlive deadletter drop {halt.index}`"  # clients are told to retry
-            hint = LACKS_STATE_HINT if self._snapshots_may_lack_state() else hint
+            hint = LACKS_STATE_HINT if self._rulings.halts.snapshots_suspected else hint
             return problem(503, "not_deterministic", f"All writes are refused. {halt.why}", hint)
         if not reply.index:
             return reply.outcome
@@ -234,7 +234,7 @@ class DeadLetters:
         That one may be undecided, or end the service after its answer: then an acknowledged write is taken back.
         """
         index = kept.index
-        if kept.halts and self._snapshots_may_lack_state() and not force:
+        if kept.halts and self._rulings.halts.snapshots_suspected and not force:
             return _WOULD_RESTORE
         if index != self._awaits_operator:
             return await self._forget(kept, force=force)
@@ -246,12 +246,6 @@ class DeadLetters:
             return _json({"index": index, "done": "set aside"})
         # A command also stops awaiting the operator while this copy is rebuilt.
         return _ANSWERED if index <= self._applier.majority.agreement.agreed else _UNKNOWN
-
-    def _snapshots_may_lack_state(self) -> bool:
-        """Any copy's word will do. A halt keeps only the first word about its command, `unable` only a copy's last."""
-        words = [one.differing for one in self._rulings.halts.all_in_force]
-        words += (note.differing for note in self._rulings.unable.values())
-        return any(map(blames_snapshot, words))
 
     async def _forget(self, kept: Letter, *, force: bool) -> Outcome:
         note, still_kept = Resume(kept.index, for_good=kept.cause != "alone", force=force), self._still_kept(kept)

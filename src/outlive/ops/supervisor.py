@@ -370,7 +370,9 @@ class Supervisor:
             self._heard[name] = child.pid
         except OutliveError:
             silent = "draining" if self._stop.is_set() else "silent"
-            self._told[name] = {"state": silent if self._heard.get(name) == child.pid else "starting"}
+            # `outlive stop` goes by this, and must not lose its guard because the machine is busy.
+            kept = {"snapshots_suspected": self._told.get(name, {}).get("snapshots_suspected", False)}
+            self._told[name] = kept | {"state": silent if self._heard.get(name) == child.pid else "starting"}
 
 
 def _restore_settings(run: RunConfig) -> list[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from outlive.replica.letters import Letter
+from outlive.replica.letters import Letter, blames_snapshot
 from outlive.replica.notes import FOR_EVER, Cause
 from outlive.types import Index
 
@@ -43,6 +43,8 @@ class Halts:
 
     def __init__(self, letters: Iterable[Letter]) -> None:
         self._all: list[_Halt] = []
+        self._put_down_to_snapshots: set[Index] = set()
+        """The commands for which some copy has blamed the snapshot. A ruling keeps only the first copy's words."""
         for each in letters:
             if each.halts:
                 self.begin(each.index, Ruling(each.index, each.cause, each.differing, each.since))
@@ -56,14 +58,14 @@ class Halts:
         return next((halt.ruling for halt in self._all if halt.is_in_force), None)
 
     @property
-    def all_in_force(self) -> list[Ruling]:
-        """Return every reason why writes are refused, the oldest first."""
-        return [halt.ruling for halt in self._all if halt.is_in_force]
-
-    @property
     def copies_differ(self) -> bool:
         """Whether they may. If only a request was set aside, they are equal again without it."""
-        return any(ruling.since for ruling in self.all_in_force)
+        return any(halt.is_in_force and halt.ruling.since for halt in self._all)
+
+    @property
+    def snapshots_suspected(self) -> bool:
+        """Whether writes are refused for a reason that points at state which snapshots lack."""
+        return any(map(self.is_in_force, self._put_down_to_snapshots))
 
     def of(self, index: Index) -> Ruling | None:
         """Return because of what the command at `index` is refused, None if it is not."""
@@ -88,6 +90,8 @@ class Halts:
         A command has one halt in force at most. If that starts later, it is widened. Otherwise what lies between would
         be neither agreed nor set aside, for ever.
         """
+        if blames_snapshot(ruling.differing):
+            self._put_down_to_snapshots.add(ruling.blamed)
         if not self.is_in_force(ruling.blamed):
             self._all.append(_Halt(first, FOR_EVER, ruling))
         for place, halt in enumerate(self._all):

@@ -413,9 +413,9 @@ class Majority:
         body: bytes = b"",
         time_ms: int = 0,
         undone: bool = False,
-        equal_until: Index = FOR_EVER,
     ) -> None:
         """Tell all replicas that the service can't be kept the same: equal commands led to something else."""
+        equal_until = FOR_EVER
         if (retrial := self.rulings.retrials.get(index)) is not None:
             equal_until, differing = retrial.first - 1, IN_A_REPLAY
             if (changed := retrial.changed) is not None:
@@ -428,7 +428,7 @@ class Majority:
         """The same, if a drill has found that copies hold different states after the command at `last`."""
         while self.agreement.was_set_aside(last):
             last -= 1  # that one changed nothing, and its own letter would be overwritten, or its drop taken for ours
-        self.disown(last, b"", differing, equal_until=equal_until)
+        self.rulings.disown(Unrepeatable(self._me, last, b"", differing, equal_until=equal_until))
 
     def mark_sound_until(self, last: Index) -> None:
         """Take note that the service holds the commands up to `last`, and nothing else."""

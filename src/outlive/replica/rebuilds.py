@@ -46,8 +46,8 @@ class Rebuilds:
         self._last = Trouble(0, "")
         """The last difference that counts."""
         self._in_a_row = 0
-        self._has_repeated = False
-        """A command got one wrong answer twice in a row. An earlier snapshot may go wrong otherwise, or sooner."""
+        self._repeated_at: Index = 0
+        """This command got one wrong answer twice in a row. An earlier snapshot may go wrong otherwise, or sooner."""
         self._majority.had_time_to_load = self._majority.has_given_up = False
 
     def judge(self, trouble: Trouble, now: float) -> str:
@@ -60,7 +60,7 @@ class Rebuilds:
             why += UNLESS + LOADING if counts else LOADING
         elif counts and self._is_one_too_many(trouble):
             if trouble.parts and (trouble.at, trouble.parts) == (self._last.at, self._last.parts):
-                self._has_repeated = True
+                self._repeated_at = trouble.at
             why = f"{why}; {EARLIER_START}" if self._goes_back(trouble) else self._give_up(trouble)
         else:
             self._in_a_row += counts
@@ -88,7 +88,7 @@ class Rebuilds:
         """Tell all replicas, and return what differs."""
         differing = _moving_part(self._last, trouble) or trouble.why
         # A drop that undoes a write takes force anyway.
-        if self._has_repeated and not trouble.undone and self.was_restored():
+        if trouble.at <= self._repeated_at and not trouble.undone and self.was_restored():
             differing += AFTER_A_RESTORE
         log.error("this copy can't be kept the same", index=trouble.at, differing=differing)
         self._majority.disown(
