@@ -63,6 +63,15 @@ def test_what_is_found_is_told_once_and_kept_for_the_sidecars(tmp_path: Path) ->
     assert notes_on(replica) == []
 
 
+def test_a_snapshot_just_before_the_last_hides_no_write(tmp_path: Path) -> None:
+    """One like alone shows nothing."""
+    replica = left(tmp_path)
+    cluster = replica.identity.cluster
+    made(SnapshotStore(replica.directory / "snapshots", cluster), 1, b"[]", cluster=cluster, version="one")
+    (note,) = notes_on(replica)
+    assert "leave state out" in note
+
+
 @pytest.mark.parametrize(("log_start", "warning"), [(0, "leave state out"), (1, "could not be checked")])
 def test_no_version_is_blamed_for_the_snapshot_of_the_one_before(tmp_path: Path, log_start: int, warning: str) -> None:
     replica = left(tmp_path)

@@ -37,6 +37,8 @@ from outlive.replica.stand_in import DrillReport, StandIn, carry_out, not_taken_
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Slot
 
+CHECKED_COMMANDS = 1000
+"""A cross-check goes this far back if it can. The snapshot before may be just one write old, which shows little."""
 LEADS_TO_LIVING = (
     "the state or a request names %s, so a second copy would write into the living one's files: have the service keep"
     " relative paths, or set snapshot.drill = false"
@@ -128,13 +130,17 @@ async def _cross_checked(stand_in: StandIn, given: Sequence[Snapshot], replica: 
 def _start_for(end: Snapshot, given: Sequence[Snapshot], log_start: Slot) -> Snapshot | None:
     """Return the snapshot from which `end` is checked; None for the beginning of the log.
 
-    It is the one before, if the same version took it. Another's may lack state, which both stand-ins would then lack
-    too. So they start as far back as the log reaches, as the living copy may have.
+    It is the earliest start of the same version within CHECKED_COMMANDS, or else the snapshot before.
+    Another version's may lack state, which both stand-ins would then lack too. If the one before is such, they start as
+    far back as the log reaches, as the living copy may have.
     """
     earlier = [snapshot for snapshot in given if log_start <= snapshot.slot and snapshot.index < end.index]
-    if earlier and earlier[0].manifest.version == end.manifest.version:
-        return earlier[0]
-    return earlier[-1] if earlier and log_start else None
+    own = [*itertools.takewhile(lambda one: one.manifest.version == end.manifest.version, earlier)]
+    if not own:
+        return earlier[-1] if earlier and log_start else None
+    if own == earlier and not log_start and end.index <= CHECKED_COMMANDS:
+        return None
+    return next((one for one in reversed(own) if end.index - one.index <= CHECKED_COMMANDS), own[0])
 
 
 def homes(work: Path) -> re.Pattern[bytes]:
