@@ -179,6 +179,8 @@ def test_no_plain_drop_or_stop_ends_the_last_copies_that_hold_what_the_export_fo
         noted.until(lambda found: all(one["log_begins"] for one in found), "all have trimmed")
         noted.cluster.kill("r1", "app")
         assert client.write("/like", b"").body == b'{"likes": 2}'
+    # Further writes would lead to a snapshot after that like, and r1 might fetch it before it gives up.
+    eventually(lambda: all(one["writes_refused"] for one in statuses(noted.cluster)), 60, "writes are refused")
     assert "a snapshot that leaves state out" in json.loads(noted.until_refused().body)["hint"]
     letters = (sys.executable, "-m", "outlive", "deadletter")
     where = ("--data-dir", str(noted.cluster.data_dir))
