@@ -19,11 +19,13 @@ import msgspec
 
 from outlive.durable import remove_tree
 from outlive.errors import OutliveError
+from outlive.replica.difference import Difference
 from outlive.replica.drill import WORK, Stage
 from outlive.replica.drivers import PiecesReader, StateDriver
+from outlive.replica.letters import MISSING_STATE
 from outlive.replica.misread import KeptMisread, Misread
 from outlive.replica.restore import Doubt
-from outlive.replica.samples import Samples
+from outlive.replica.samples import ANSWER, Samples
 from outlive.replica.stand_in import DrillReport, not_taken_back, take_state
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 
@@ -63,6 +65,10 @@ class ReadBack(NamedTuple):
         report = self.review(report, snapshot)
         # Never certain: a read may only tell the date.
         return None if report.result == "passed" else Doubt(report.why, certain=False, lacking=lacking)
+
+    def note_missing_state(self, request: str) -> None:
+        """Remember that a restore has changed the answer to a write. A later drill may pass by luck."""
+        self.misread.learn(Misread(self.version, Difference(request, ANSWER, MISSING_STATE)))
 
     def review(self, report: DrillReport, snapshot: Snapshot) -> DrillReport:
         """Remember a wrong read that a report on `snapshot` names. Nothing passes while there is one."""

@@ -96,6 +96,8 @@ class Restorer:
         """The service must not run while it gets its state."""
         self.log_is_coming: Callable[[], bool] = lambda: False
         """Whether the log ends before the newest snapshot, and peers will tell the rest."""
+        self.on_state_missing: Callable[[str], None] = lambda request: None
+        """Told of a request that gets its agreed answer only from before a snapshot of this version."""
         self.version = ""
         """Of the service."""
         self.unconfirmed = ""
@@ -248,6 +250,8 @@ class Restorer:
             why = LACKS_STATE % wrong.request
             log.error("a snapshot leaves state out", index=wrong.snapshot.index, why=why)
             self._give_up(wrong.snapshot, why)
+            if self._restored is None or self._restored.index < wrong.command:  # else a peer's snapshot has skipped it
+                self.on_state_missing(wrong.request)
 
     def reset_counts(self) -> None:
         """Don't count the starts so far against a snapshot: the copy got ready, or something else was to blame."""

@@ -165,6 +165,7 @@ class Copy:
         self._restorer = Restorer(store, driver, ordering, transfer.obtain, check)
         self._restorer.log_is_coming, self._restorer.version = transfer.log_is_coming, version
         if read_back is not None:
+            self._restorer.on_state_missing = read_back.note_missing_state
             reads.on_read = read_back.samples.note
             transfer.samples = self.checkpoints.samples = read_back.samples
             transfer.misread = read_back.misread
