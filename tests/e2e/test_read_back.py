@@ -75,8 +75,8 @@ def test_a_copy_that_differs_after_an_untried_snapshot_goes_back_and_stops_no_wr
     cluster.kill("r2", "app")
     eventually(lambda: LACKS_STATE % "POST /like" in cluster.log(), 60, "the export is named")
     cluster.settled()
-    assert liked(cluster) == b'{"likes": 8}'
     eventually(lambda: len([*cluster.data_dir.glob("r?/data/misread.json")]) == 3, 30, "all keep that for good")
+    assert liked(cluster) == b'{"likes": 8}'
 
 
 def test_a_version_that_mends_the_restore_starts_from_the_log(clusters: Clusters) -> None:

@@ -17,7 +17,7 @@ from tests.storage.made import CLUSTER, made
 from outlive import limits
 from outlive.ordering import Delivered
 from outlive.protocols.fields import HttpLimits
-from outlive.replica.cross_check import cross_check, kinds_of_writes, probes_for, restarts_for
+from outlive.replica.cross_check import Kind, cross_check, kinds_of_writes, probes_for, restarts_for
 from outlive.replica.drivers import HttpDriver
 from outlive.replica.options import CopyOptions
 from outlive.replica.samples import Samples
@@ -152,3 +152,8 @@ async def test_the_paths_of_writes_that_succeeded_are_read_with_their_login(chec
     paths = (b"/orders", b"/orders/2/like", b"/orders/2")
     assert probes_for(kinds) == [b"GET %b HTTP/1.1\r\nHost: shop\r\nCookie: me\r\n" % path for path in paths]
     assert restarts_for(kinds) == [1, 3]
+
+
+def test_the_latest_posts_get_the_restarts() -> None:
+    post, put = (msgspec.structs.replace(command(1), method=method) for method in (b"POST", b"PUT"))
+    assert restarts_for([Kind(post, 0, 1), Kind(post, 2, 3), Kind(post, 4, 5), Kind(put, 6, 7)]) == [3, 5]

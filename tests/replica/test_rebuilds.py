@@ -64,12 +64,15 @@ async def test_an_earlier_snapshot_that_gives_another_wrong_answer_is_blamed_too
     assert rebuilds.judge(differs(4, body=b"90"), 2).endswith(AFTER_A_RESTORE)
 
 
-async def test_earlier_snapshots_that_go_wrong_ever_sooner_are_blamed_too(rebuilds: Rebuilds) -> None:
+@pytest.mark.parametrize("at", [(9, 6, 3), (4, 8, 12)])
+async def test_earlier_snapshots_that_go_wrong_elsewhere_are_blamed_too(
+    rebuilds: Rebuilds, at: tuple[int, ...]
+) -> None:
     """The oldest gets only one try, since the copy has differed so often by then."""
-    rebuilds.was_restored, rebuilds.go_back = lambda: True, lambda command, request: command > 3
-    for now, at in enumerate((9, 9, 6, 6)):
-        rebuilds.judge(differs(at, body=b"30"), now)
-    assert rebuilds.judge(differs(3, body=b"30"), 4).endswith(AFTER_A_RESTORE)
+    rebuilds.was_restored, rebuilds.go_back = lambda: True, lambda command, request: command != at[2]
+    for now, index in enumerate((at[0], at[0], at[1], at[1])):
+        rebuilds.judge(differs(index, body=b"30"), now)
+    assert rebuilds.judge(differs(at[2], body=b"30"), 4).endswith(AFTER_A_RESTORE)
 
 
 async def test_chance_at_a_later_command_is_not_put_down_to_the_snapshot(rebuilds: Rebuilds) -> None:

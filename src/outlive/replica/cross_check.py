@@ -103,13 +103,16 @@ def kinds_of_writes(end: Snapshot, log: Sequence[Delivered]) -> list[Kind]:
 
 
 def restarts_for(kinds: Sequence[Kind]) -> list[Index]:
-    """Return as few places as lie between two writes of each kind. Those of POST count most: they draw ids."""
-    places: list[Index] = []
+    """Return as few places as lie between two writes of each kind.
+
+    If those are too many, the ones for a POST are kept, since that draws ids; and of these the latest.
+    """
+    is_for_post: dict[Index, bool] = {}
     for kind in sorted(kinds, key=lambda kind: kind.last.method != b"POST"):
-        is_covered = any(kind.first_batch < place <= kind.last_batch for place in places)
+        is_covered = any(kind.first_batch < place <= kind.last_batch for place in is_for_post)
         if kind.first_batch < kind.last_batch and not is_covered:
-            places.append(kind.last_batch)
-    return sorted(places[:RESTARTS_MAX])
+            is_for_post[kind.last_batch] = kind.last.method == b"POST"
+    return sorted(sorted(is_for_post, key=lambda place: (is_for_post[place], place))[-RESTARTS_MAX:])
 
 
 def probes_for(kinds: Sequence[Kind]) -> list[bytes]:

@@ -47,7 +47,7 @@ class Rebuilds:
         """The last difference that counts."""
         self._in_a_row = 0
         self._repeated_at: Index = 0
-        """This command got one wrong answer twice in a row. An earlier snapshot may go wrong otherwise, or sooner."""
+        """This command got one wrong answer twice in a row. An earlier start may go wrong otherwise, or elsewhere."""
         self._majority.had_time_to_load = self._majority.has_given_up = False
 
     def judge(self, trouble: Trouble, now: float) -> str:
@@ -86,9 +86,11 @@ class Rebuilds:
 
     def _give_up(self, trouble: Trouble) -> str:
         """Tell all replicas, and return what differs."""
-        differing = _moving_part(self._last, trouble) or trouble.why
+        moving = _moving_part(self._last, trouble)
+        differing = moving or trouble.why
+        by_chance = moving and trouble.at != self._repeated_at
         # A drop that undoes a write takes force anyway.
-        if trouble.at <= self._repeated_at and not trouble.undone and self.was_restored():
+        if self._repeated_at and not by_chance and not trouble.undone and self.was_restored():
             differing += AFTER_A_RESTORE
         log.error("this copy can't be kept the same", index=trouble.at, differing=differing)
         self._majority.disown(
