@@ -79,6 +79,38 @@ def test_a_copy_that_differs_after_an_untried_snapshot_goes_back_and_stops_no_wr
     assert liked(cluster) == b'{"likes": 8}'
 
 
+def test_two_restored_copies_do_not_outvote_the_right_one_in_silence(clusters: Clusters) -> None:
+    """No drill sees the likes: they come after the first, and long before the second."""
+    cluster = clusters.start(NOTES, "--snapshot", "http", "--snapshot-entries", "30")
+    with PersistentClient(cluster.urls()) as client:
+        notes = (client.write("/notes", b"one").status for _ in range(60))
+        eventually(lambda: next(notes, 200) and "restore drill passed" in cluster.log(), 60, "a drill passes", 0.2)
+        assert [client.write("/like", b"").body for _ in range(2)][-1] == b'{"likes": 2}'
+        for _ in range(31):
+            client.write("/notes", b"two")
+            cluster.settled()
+        for name in ("r2", "r3"):
+            restore(cluster, name)
+        assert client.write("/like", b"").body == b'{"likes": 1}'
+    eventually(lambda: len([*cluster.data_dir.glob("r?/data/misread.json")]) == 3, 60, "all know of the loss")
+    assert "after POST /like: the body; the likely cause: state that the snapshot" in outlive(cluster, "status")
+    index = outlive(cluster, "deadletter", "list").splitlines()[1].split()[0]
+    outlive(cluster, "deadletter", "drop", "--force", index)
+    assert liked(cluster) == b'{"likes": 5}'
+
+
+def restore(cluster: Cluster, name: str) -> None:
+    before = cluster.log().count("service restored")
+    cluster.kill(name, "app")
+    eventually(lambda: cluster.log().count("service restored") > before, 30, f"{name} is restored")
+    cluster.settled()
+
+
+def outlive(cluster: Cluster, *words: str) -> str:
+    command = [sys.executable, "-m", "outlive", *words, "--data-dir", str(cluster.data_dir)]
+    return subprocess.run(command, capture_output=True, text=True, timeout=60).stdout
+
+
 def test_a_version_that_mends_the_restore_starts_from_the_log(clusters: Clusters) -> None:
     """No cross-check can tell what snapshots lack which their own version does not take back."""
     options = ("--snapshot", "http")
@@ -113,8 +145,7 @@ def test_a_restart_names_copies_whose_last_snapshots_differ(clusters: Clusters) 
     cluster = restarted(clusters, [*NOTES, "--ids"], "--snapshot", "http")
     parted = "the copies had parted when this run began: r2 differs from r1 in /0/id"
     assert parted in cluster.log()
-    status = [sys.executable, "-m", "outlive", "status", "--data-dir", str(cluster.data_dir)]
-    assert parted in subprocess.run(status, capture_output=True, text=True, timeout=30).stdout
+    assert parted in outlive(cluster, "status")
 
 
 def liked(cluster: Cluster) -> bytes:

@@ -139,6 +139,10 @@ def test_why_a_copy_is_rebuilt_is_said() -> None:
     assert view.progress([READY, READY | {"why_rebuilt": "command 1"}]) == ["r1 is rebuilt: command 1"]
 
 
+def test_a_copy_that_agrees_only_since_its_restore_is_named() -> None:
+    assert view.doubts([READY | {"outvoted": "command 1"}]) == [f"r1 was outvoted at command 1 - {view.OUTVOTED_HINT}"]
+
+
 def test_why_a_service_does_not_come_up_is_said() -> None:
     assert view.troubles([READY, READY | {"why_not_up": "it ended"}]) == ["r1's service does not come up: it ended"]
 

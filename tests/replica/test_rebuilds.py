@@ -45,6 +45,13 @@ async def test_twice_at_one_command_is_too_often_and_what_moves_is_named(three: 
     assert is_given_up(three)
 
 
+async def test_made_up_field_names_are_not_all_named(rebuilds: Rebuilds) -> None:
+    """They made /status longer than `outlive status` reads."""
+    for now in (0, 1):
+        why = rebuilds.judge(differs(4, **{f"x-{now}-{number:0600}": b"1" for number in range(90)}), now)
+    assert len(why) < 300
+
+
 @pytest.mark.parametrize(
     ("restored", "second", "blamed"), [(True, b"a", True), (True, b"b", False), (False, b"a", False)]
 )

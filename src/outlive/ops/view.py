@@ -75,6 +75,10 @@ PARTED_HINT = (
     "look for a read that changes something, a clock or chance, and mend it by a deploy, which gives all copies one"
     " state; if the place means nothing, name it with --snapshot-ignore"
 )
+OUTVOTED_HINT = (
+    "it agrees since it was restored; if the others had been restored too, the export may leave state out, so look at"
+    " what that request did"
+)
 NOBODY_EXECUTES = "the service is not up at any replica: if that lasts, the leader's log says why"
 NO_MAJORITY = "too many replicas have stopped: `outlive logs` says why; if their data is lost, `outlive members rescue`"
 _PLAIN_WIDTH = 10_000
@@ -188,6 +192,9 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     lines += dict.fromkeys(filter(None, (row.get("unchecked") for row in rows)))
     failing = dict.fromkeys(filter(None, (row.get("may_be_lost") for row in rows)))
     lines += [f"a write may be lost: {what}" for what in failing]
+    lines += [
+        f"{row['name']} was outvoted at {row['outvoted']} - {OUTVOTED_HINT}" for row in rows if row.get("outvoted")
+    ]
     failures = {row["name"]: (row.get("snapshots") or {}).get("why_failed") for row in rows}
     for why in dict.fromkeys(filter(None, failures.values())):
         where = ", ".join(name for name in failures if failures[name] == why)

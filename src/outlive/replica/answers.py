@@ -53,6 +53,7 @@ _FIELDS_BYTES, _BODY_BYTES = 4, 8
 _STATUS_BYTES = 2
 _ONLY_STATUS = bytes(DIGEST_BYTES - _STATUS_BYTES)
 _NO_REQUEST = bytes(2)
+_LISTED_CHARACTERS_MAX = 200
 _NO_FIELDS = bytes(2 + _FIELDS_BYTES)
 """Tells nothing of the request either."""
 
@@ -155,10 +156,16 @@ def differing_part(one: bytes, other: bytes, parts: Iterable[str]) -> str:
     """Say which part of two answers differs, given their digests, and the names of what one of them has."""
     if one[:2] != other[:2]:
         return f"status {status_of(one)}, not {status_of(other)}"
-    fields = ", ".join(name for name in parts if name not in ("status", "body"))
+    fields = listed(name for name in parts if name not in ("status", "body"))
     field = f"a header field (among {fields})" if fields else "a header field"
     differing = [name for name, here in ((field, slice(4, 8)), ("the body", slice(8, 16))) if one[here] != other[here]]
     return " and ".join(differing)
+
+
+def listed(names: Iterable[str]) -> str:
+    """Name parts of an answer, briefly: a service may make up any number of fields, and /status has to hold them."""
+    text = ", ".join(names)
+    return text if len(text) <= _LISTED_CHARACTERS_MAX else f"{text[:_LISTED_CHARACTERS_MAX]}..."
 
 
 def without_fields(digests: bytes) -> bytes:

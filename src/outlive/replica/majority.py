@@ -98,6 +98,16 @@ class Trouble(NamedTuple):
     time_ms: int = 0
     """Of the request."""
 
+    @property
+    def name(self) -> str:
+        """Method and path, if they are known."""
+        return request_line(self.request) if self.request else f"command {self.at}"
+
+    @property
+    def command(self) -> str:
+        """The index, with method and path if they are known."""
+        return f"command {self.at} ({self.name})" if self.request else self.name
+
 
 SET_ASIDE = "a command that was executed here is set aside"
 RETRIED = "all copies execute the log anew from there on, since they may differ"

@@ -14,7 +14,8 @@ from collections.abc import Callable
 import structlog
 
 from outlive import limits
-from outlive.replica.letters import AFTER_A_RESTORE, request_line
+from outlive.replica.answers import listed
+from outlive.replica.letters import AFTER_A_RESTORE
 from outlive.replica.majority import Majority, Trouble
 from outlive.types import Index
 
@@ -67,8 +68,7 @@ class Rebuilds:
             self._majority.had_time_to_load |= trouble.transient  # no service loads for this long
         if counts:
             self._last = trouble
-        named = f" ({request_line(trouble.request)})" if trouble.request else ""
-        return f"command {trouble.at}{named}: {why}"
+        return f"{trouble.command}: {why}"
 
     def _wait_longer(self, now: float) -> None:
         """Pause for as long as the service has failed so far, so that each start gets more than twice the time."""
@@ -81,8 +81,7 @@ class Rebuilds:
 
     def _goes_back(self, trouble: Trouble) -> bool:
         """An answer that is another one each time goes by chance, whatever the start."""
-        request = request_line(trouble.request) if trouble.request else f"command {trouble.at}"
-        return not _moving_part(self._last, trouble) and self.go_back(trouble.at, request)
+        return not _moving_part(self._last, trouble) and self.go_back(trouble.at, trouble.name)
 
     def _give_up(self, trouble: Trouble) -> str:
         """Tell all replicas, and return what differs."""
@@ -104,4 +103,4 @@ class Rebuilds:
 def _moving_part(one: Trouble, other: Trouble) -> str:
     """Name the parts of an answer that are different each time; nothing if there is none, or it is the status."""
     moving = [name for name in other.parts if one.at == other.at and other.parts[name] != one.parts.get(name)]
-    return "" if "status" in moving else ", ".join(moving)
+    return "" if "status" in moving else listed(moving)

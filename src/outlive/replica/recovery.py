@@ -41,6 +41,7 @@ from outlive.replica.majority import Trouble
 from outlive.replica.notes import Cause
 from outlive.replica.reads import BAD_UPSTREAM
 from outlive.replica.rebuilds import Rebuilds
+from outlive.replica.recheck import NEWEST_IS_NEXT, Recheck
 from outlive.replica.restore import Restorer
 from outlive.replica.service import Service
 from outlive.replica.starter import Interrupted, Starter, StateMode
@@ -102,6 +103,8 @@ class Recovery:
             self._rebuilds.go_back = restorer.go_back
             self._rebuilds.was_restored = restorer.has_restored_own
             self._majority.rulings.on_undone_before_log = functools.partial(self._need_snapshot_after, restorer)
+        self.recheck = Recheck(restorer, self._majority) if restorer is not None and mode != "contract" else None
+        """A `contract` service keeps its state through restarts, so nothing tells since when it has had that."""
         self._inquest = Inquest(applier, pool)
         applier.on_call_failed = self._failed.put_nowait
         self._majority.on_rebuild = self._on_difference
@@ -145,6 +148,11 @@ class Recovery:
         if first <= self.starter.began_with <= last and self._state != "ready":
             self.starter.overtaken.set()
 
+    def on_overtaken(self) -> None:
+        """Start over from a snapshot that leads further; but an early start is slow on purpose."""
+        if self.recheck is None or not self.recheck.is_under_way():
+            self.starter.begin_again()
+
     def _need_snapshot_after(self, restorer: Restorer, at: Index) -> None:
         """Start over from a peer's snapshot that was taken after the note at `at`, which is just being read."""
         restorer.refuse_before(at, self._majority.ahead.point)
@@ -159,6 +167,8 @@ class Recovery:
         try:
             while True:
                 await self._cycle()
+                if self.recheck is not None:
+                    self.recheck.note_end()
                 self._enter("down")
                 if self._mode == "contract":
                     self._applier.stop()
@@ -266,6 +276,8 @@ class Recovery:
 
     def _judge(self, trouble: Trouble) -> str:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
+        if self.recheck is not None and self.recheck.take(trouble):
+            return f"{trouble.command}: {trouble.why}; {NEWEST_IS_NEXT}"
         if trouble.blame == "request":
             self._blame_request()
         elif trouble.status == 503 and self._rebuilds.pause < limits.LOADING_SECONDS_MAX:
@@ -297,6 +309,8 @@ class Recovery:
             self._majority.last_call.is_kept = False
             if self._restorer is not None:
                 self._restorer.note_ready(self._majority.agreement.excuses)
+            if self.recheck is not None:
+                self.recheck.note_ready()
             self._awake_at = self._loop.time()
             self._enter("ready")
             await self._fallen_behind()

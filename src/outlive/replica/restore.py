@@ -13,6 +13,8 @@ There are four ways to an earlier start. Each has the store doubt the snapshot, 
     the copy did not get ready in RESTORES_MAX starts      `restore`   no: the cause may lie elsewhere
     the service does not show the snapshot's state         `confirm`   see the table there
     a command keeps getting a wrong answer after it        `go_back`   once the earlier start has given the right one
+
+`start_early` doubts none, and holds for one start only: see `recheck`.
 """
 
 from __future__ import annotations
@@ -104,6 +106,8 @@ class Restorer:
         """What the service may lack of the last snapshot, with which it serves for want of an earlier start."""
         self.rolled_back = False
         """A later version's snapshot did not suit the service, which has started from an earlier one of its own."""
+        self.is_early = False
+        """The service has the start that `start_early` asked for."""
         self._store = store
         self._driver = driver
         self._ordering = ordering
@@ -111,6 +115,8 @@ class Restorer:
         self._read_back = read_back
         self._earliest: Slot = 0
         """No snapshot before this slot will do, even if the log leads on from it."""
+        self._early: Slot | None = None
+        """Where the next start is, if not at the newest snapshot; 0 for the beginning of the log."""
         self._failure = ""
         self._failed_at: Slot = 0
         self._failed_versions: set[str] = set()
@@ -134,28 +140,56 @@ class Restorer:
         """Whether the service was given a snapshot that another version took."""
         return self._restored is not None and self._restored.manifest.version != self.version
 
+    @property
+    def restored_index(self) -> Index:
+        """Of the snapshot that the service was given; 0 for none."""
+        return 0 if self._restored is None else self._restored.index
+
     def has_restored_own(self) -> bool:
         """Say whether the service was given a snapshot that its own version took."""
         return self._restored is not None and not self.has_migrated
 
     async def newest(self) -> Snapshot | None:
         """Return the snapshot to begin with, verified; None if the log tells everything from the beginning."""
-        self._restored = None
+        self._restored, self.is_early = None, False
+        early, self._early = self._early, None
+        if early is not None:
+            snapshot = await asyncio.to_thread(self._store.newest_sound, early)
+            if _slot_of(snapshot) == early >= self._first_slot:
+                self.is_early = True
+                return snapshot
         while True:
             while self.log_is_coming():
                 await asyncio.sleep(limits.SWEEP_SECONDS)
             snapshot = await asyncio.to_thread(self._store.newest_sound)
-            begin = max(self._ordering.base.slot, self._earliest)
-            if (0 if snapshot is None else snapshot.slot) >= begin:
+            if _slot_of(snapshot) >= self._first_slot:
                 break
             if self.reconsider():
                 continue
-            log.warning("no snapshot here for the beginning of the log", slot=begin)
-            await self._obtain(begin)
+            log.warning("no snapshot here for the beginning of the log", slot=self._first_slot)
+            await self._obtain(self._first_slot)
         if snapshot is not None and snapshot.slot > self._ordering.status().point:
             facts = snapshot.manifest.facts
             self._ordering.install(facts.base, facts.membership)
         return snapshot
+
+    @property
+    def _first_slot(self) -> Slot:
+        """No start before this one leads to the present state."""
+        return max(self._ordering.base.slot, self._earliest)
+
+    def has_later_snapshot(self) -> bool:
+        """Say whether a rebuild would start later than the service did."""
+        return any(snapshot.index > self.restored_index for snapshot in self._store.held)
+
+    def start_early(self) -> None:
+        """Have the next start be the one that the service had, or the oldest since then, if that is not the newest.
+
+        Never an earlier one: another version may have executed that part of the log.
+        """
+        first = max(self._first_slot, _slot_of(self._restored))
+        starts = sorted({slot for slot in (0, *map(_slot_of, self._store.held)) if slot >= first})
+        self._early = starts[0] if len(starts) > 1 else None
 
     def refuse_before(self, index: Index, slot: Slot) -> None:
         """Ban all snapshots before the command at `index`, in `slot`, and take none of that age from a peer."""
@@ -250,7 +284,7 @@ class Restorer:
             why = LACKS_STATE % wrong.request
             log.error("a snapshot leaves state out", index=wrong.snapshot.index, why=why)
             self._give_up(wrong.snapshot, why)
-            if self._restored is None or self._restored.index < wrong.command:  # else a peer's snapshot has skipped it
+            if self.restored_index < wrong.command:  # else a peer's snapshot has skipped it
                 self.on_state_missing(wrong.request)
 
     def reset_counts(self) -> None:
@@ -296,6 +330,10 @@ class Restorer:
             raise RestoreFailed(str(error)) from error
         except (OutliveError, OSError) as error:
             raise RestoreFailed(str(error)) from error
+
+
+def _slot_of(snapshot: Snapshot | None) -> Slot:
+    return 0 if snapshot is None else snapshot.slot
 
 
 def _refuse_if_put_aside(snapshot: Snapshot) -> None:

@@ -55,7 +55,7 @@ from outlive.durable import replace_file
 from outlive.errors import StorageBroken
 from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement
-from outlive.replica.answers import UNKNOWN, without_fields
+from outlive.replica.answers import UNKNOWN, listed, without_fields
 from outlive.replica.halts import Halts, Ruling
 from outlive.replica.letters import Letter
 from outlive.replica.notes import (
@@ -549,7 +549,7 @@ def _differing(reports: Collection[Report]) -> str:
     told = [report.parts for report in reports if report.parts]
     names = dict.fromkeys(name for parts in told for name in parts)
     differing = [name for name in names if len({parts.get(name) for parts in told}) > 1]
-    return "status" if "status" in differing else ", ".join(differing)  # the rest follows, and may be of our own 502
+    return "status" if "status" in differing else listed(differing)  # the rest follows, and may be of our own 502
 
 
 def _load(file: Path) -> list[Report]:

@@ -139,7 +139,7 @@ class Copy:
             address, options.ready, self._sign_is_due, lambda: max(self.lane.heard_at, self.pool.heard_at)
         )
         if self.transfer is not None:
-            self.transfer.on_overtaken = self.recovery.starter.begin_again
+            self.transfer.on_overtaken = self.recovery.on_overtaken
         self.desk = AnswerDesk(ordering, applier, reads, self.tunnels, self.recovery, world, observe)
         others = MeshChannel(mesh, Channel.READS)
         self._one_copy = OneCopy(options.me, others, majority, reads, lambda: self.recovery.ready, new_id)

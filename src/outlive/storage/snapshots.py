@@ -327,9 +327,11 @@ class SnapshotStore:
         """Say whether a drill has started a service from the snapshot with that hash, or there are no drills."""
         return self.proven_slot == ALL_PROVEN or hash_ in self._proofs
 
-    def newest_sound(self) -> Snapshot | None:
-        """Return the newest snapshot after all of it was verified; damaged ones are put aside."""
+    def newest_sound(self, until: Slot | None = None) -> Snapshot | None:
+        """Return the newest snapshot, up to a slot, after all of it was verified; damaged ones are put aside."""
         for snapshot in self.held:
+            if until is not None and snapshot.slot > until:
+                continue
             try:
                 snapshot.verify()
             except (StorageBroken, OSError) as error:

@@ -1,0 +1,108 @@
+"""A copy that is outvoted gets an early start first, which shows whether the snapshots are why."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+
+import pytest
+from tests.replica.copies import Copy, Mesh, bodies
+from tests.replica.parts import Request, http, until
+
+from outlive import limits
+from outlive.replica.majority import Trouble
+
+LAST = 26
+OUTVOTED = Trouble(LAST, "the body", blame="copy", status=200, request=b"POST /items HTTP/1.1")
+
+
+@pytest.fixture
+async def copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Copy]:
+    """It has run from the beginning of the log, and has snapshots at 10 and 20."""
+    for name in ("SWEEP_SECONDS", "TICK_SECONDS", "CHECKPOINT_SETTLE_SECONDS", "BACKOFF_SECONDS_MIN"):
+        monkeypatch.setattr(limits, name, 0.005)
+    for name in ("SNAPSHOT_TELL_SECONDS", "BACKOFF_SECONDS_MAX"):
+        monkeypatch.setattr(limits, name, 0.02)
+    copy = Copy(1, tmp_path, Mesh(), depth=1)
+    copy.run()
+    for first in (1, 11):
+        copy.deliver(*range(first, first + 10))
+        await copy.has_snapshot(first + 9)
+    copy.deliver(*range(21, LAST + 1))
+    await copy.ready(LAST)
+    yield copy
+    await copy.close()
+
+
+async def outvote(
+    copy: Copy, differs: Callable[[int, int], bool] = lambda life, name: False, trouble: Trouble = OUTVOTED
+) -> list[str]:
+    """Rebuild it until it is ready; return the requests for which snapshots are blamed. Lives count from 1 here."""
+    blamed: list[str] = []
+    before = len(copy.process.lives)
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("POST") and differs(len(copy.process.lives) - before, int(request.body)):
+            writer.write(http(b"another"))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer, copy.restorer.on_state_missing = answer, blamed.append
+    copy.majority.on_rebuild(trouble)
+    await until(lambda: len(copy.process.lives) > before and copy.recovery.ready)
+    return blamed
+
+
+def warning(copy: Copy) -> str:
+    assert copy.recovery.recheck is not None
+    return copy.recovery.recheck.warning
+
+
+async def test_an_accident_does_not_come_again_from_the_same_start(copy: Copy) -> None:
+    assert await outvote(copy) == []
+    assert (copy.keeper.bodies(), warning(copy), copy.majority.rulings.halting) == (bodies(1, LAST), "", None)
+
+
+async def test_an_answer_that_only_a_restore_makes_agree_stops_writes(copy: Copy) -> None:
+    assert await outvote(copy, lambda life, name: (life, name) == (1, LAST)) == ["POST /items"]
+    await until(lambda: copy.majority.rulings.halts.snapshots_suspected)
+
+
+async def test_a_copy_that_differs_from_the_newest_snapshot_too_does_not_blame_it(copy: Copy) -> None:
+    assert await outvote(copy, lambda life, name: life <= 2 and name == LAST) == []
+    assert not copy.majority.rulings.halts.snapshots_suspected
+
+
+async def test_another_difference_after_the_early_start_stops_no_writes(copy: Copy) -> None:
+    """Without the recheck that command would never have been executed again."""
+    assert await outvote(copy, lambda life, name: name == 3) == []
+    assert (warning(copy), copy.majority.rulings.halting) == ("command 26 (POST /items): the body", None)
+
+
+@pytest.mark.parametrize("start", [10, 20])
+async def test_where_the_log_lacks_the_start_that_it_had_there_is_a_warning(copy: Copy, start: int) -> None:
+    copy.ordering.trim(copy.ordering.base_at(start))
+    assert await outvote(copy) == []
+    assert (copy.keeper.bodies(), warning(copy)) == (bodies(start + 1, LAST), "command 26 (POST /items): the body")
+
+
+async def test_it_never_starts_earlier_than_it_had(copy: Copy) -> None:
+    await copy.process.kill()
+    await until(lambda: len(copy.process.lives) > 1 and copy.recovery.ready)
+    await outvote(copy)
+    assert (copy.keeper.bodies(), warning(copy)) == (bodies(21, LAST), "")
+
+
+async def test_a_server_error_gets_the_quick_way_back(copy: Copy) -> None:
+    await outvote(copy, trouble=OUTVOTED._replace(status=500))
+    assert (copy.keeper.bodies(), warning(copy)) == (bodies(21, LAST), "")
+
+
+async def test_a_snapshot_that_would_save_time_does_not_end_the_early_start(copy: Copy) -> None:
+    def is_overtaken_on_the_way(life: int, name: int) -> bool:
+        if (life, name) == (1, 5):
+            copy.transfer.on_overtaken()
+        return (life, name) == (1, LAST)
+
+    assert await outvote(copy, is_overtaken_on_the_way) == ["POST /items"]
