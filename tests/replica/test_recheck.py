@@ -94,9 +94,39 @@ async def test_it_never_starts_earlier_than_it_had(copy: Copy) -> None:
     assert (copy.keeper.bodies(), warning(copy)) == (bodies(21, LAST), "")
 
 
-async def test_a_server_error_gets_the_quick_way_back(copy: Copy) -> None:
-    await outvote(copy, trouble=OUTVOTED._replace(status=500))
+@pytest.mark.parametrize("status", [429, 500])
+async def test_a_fault_of_the_moment_gets_the_quick_way_back(copy: Copy, status: int) -> None:
+    await outvote(copy, trouble=OUTVOTED._replace(status=status))
     assert (copy.keeper.bodies(), warning(copy)) == (bodies(21, LAST), "")
+
+
+async def test_a_wrong_answer_of_another_kind_does_not_blame_the_snapshots(copy: Copy) -> None:
+    refused = OUTVOTED._replace(status=409, transient=True)
+    assert await outvote(copy, lambda life, name: (life, name) == (1, LAST), refused) == []
+    assert warning(copy)
+
+
+async def test_a_service_that_was_loading_gets_its_early_start_again(copy: Copy) -> None:
+    def is_loading_at_first(life: int, name: int) -> bool:
+        if (life, name) == (1, 1):
+            copy.majority.on_rebuild(Trouble(1, "503 soon after the start", transient=True, status=503))
+        return (life, name) == (2, LAST)
+
+    assert await outvote(copy, is_loading_at_first) == ["POST /items"]
+
+
+async def test_a_copy_without_a_later_snapshot_is_not_overtaken_either(copy: Copy) -> None:
+    """A peer's snapshot, fetched meanwhile, would have hidden the difference."""
+    for snapshot in copy.store.held:
+        copy.store.doubt(snapshot)
+
+    def gets_snapshots_on_the_way(life: int, name: int) -> bool:
+        if (life, name) == (1, 5):
+            copy.store.reconsider()
+            copy.transfer.on_overtaken()
+        return (life, name) == (1, LAST)
+
+    assert await outvote(copy, gets_snapshots_on_the_way) == ["POST /items"]
 
 
 async def test_a_snapshot_that_would_save_time_does_not_end_the_early_start(copy: Copy) -> None:

@@ -26,7 +26,7 @@ from outlive.files.sums import Comparison
 from outlive.ordering import Ordering
 from outlive.replica.histories import Histories
 from outlive.replica.notes import Electorate
-from outlive.replica.outvoted import outvoted, refuse_if_outvoted
+from outlive.replica.other_log import outvoted, refuse_if_outvoted
 from outlive.replica.processes import Processes
 from outlive.replica.service import Service
 from outlive.replica.transfer import Transfer

@@ -66,7 +66,7 @@ from outlive.replica.excuses import Excuses
 from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.notes import FOR_EVER, ReadLog
 from outlive.replica.omissions import Omissions
-from outlive.replica.outvoted import outvoted
+from outlive.replica.other_log import outvoted
 from outlive.replica.peers import CODEC, Answers, AskAnswers, Peer, PeerChannel, Peers, decoded, has_other_log
 from outlive.types import Index, ReplicaId
 

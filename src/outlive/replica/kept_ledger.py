@@ -25,7 +25,7 @@ import structlog
 from outlive.durable import fsync_path, replace_file
 from outlive.errors import StorageBroken
 from outlive.replica.answers import DIGEST_BYTES, Ledger, any_server_error, without_fields
-from outlive.replica.outvoted import refuse_if_outvoted
+from outlive.replica.other_log import refuse_if_outvoted
 from outlive.storage.identity import boot_id
 from outlive.types import Index
 

@@ -10,7 +10,7 @@ the loss. So it first gets an early start: the one it had, or the oldest since t
     it differs again        it differs too              the snapshots are not the cause; `Rebuilds` goes on
     anything else           it agrees                   it serves, with a `warning`
 
-A 5xx here gets no recheck. That is an accident as a rule, and an early start keeps the copy away for longer.
+A status that says "try again later" gets no recheck. It is an accident as a rule, and may pass between two starts.
 """
 
 from __future__ import annotations
@@ -27,16 +27,17 @@ from outlive.types import Index
 log = structlog.get_logger(room="replica")
 
 NEWEST_IS_NEXT = "that was from an early start, so the newest snapshot is tried"
+_TRY_LATER = (408, 423, 425, 429)
 
 
 class _Case(NamedTuple):
     """The difference that is being rechecked."""
 
     trouble: Trouble
-    had_begun_at: Index
-    """Where the service that was outvoted had started."""
+    restored_index: Index
+    """Of the snapshot that the outvoted service had started from; 0 for none."""
     came_again: bool = False
-    """The early start has given a wrong answer to the same command."""
+    """The early start has gone wrong at the same command, and in a like way."""
 
 
 class Recheck:
@@ -57,18 +58,28 @@ class Recheck:
         return case is not None and self._restorer.is_early and self._majority.agreement.confirmed < case.trouble.at
 
     def take(self, trouble: Trouble) -> bool:
-        """Learn of a difference. Return True if it came of the early start: the copy is not given up for that."""
-        if trouble.blame != "copy":
-            return False
-        case, was_ready, self._was_ready = self._case, self._was_ready, False
-        if case is None:
-            if was_ready and trouble.status < 500 and self._restorer.has_later_snapshot():
-                self._case = _Case(trouble, self._restorer.restored_index)
-                self._restorer.start_early()
-            return False
-        is_same_command = trouble.at == case.trouble.at
-        if self.is_under_way():
-            self._case = case._replace(came_again=is_same_command)
+        """Learn of a difference. Return True if the newest snapshot gets a try before it counts against the copy."""
+        if trouble.blame == "copy":
+            was_ready, self._was_ready = self._was_ready, False
+            if was_ready:
+                self._open(trouble)
+            elif self._case is not None:
+                return self._go_on(self._case, trouble)
+        elif trouble.transient and self.is_under_way():
+            self._restorer.start_early()  # the service may have been loading
+        return False
+
+    def _open(self, trouble: Trouble) -> None:
+        if not _is_of_the_moment(trouble):
+            self._case = _Case(trouble, self._restorer.restored_index)
+            self._restorer.start_early()
+
+    def _go_on(self, case: _Case, trouble: Trouble) -> bool:
+        """The newest snapshot is no way out if it is the early one, or would only skip the command."""
+        is_same_command, newest = trouble.at == case.trouble.at, self._restorer.newest_index
+        skips = is_same_command and newest >= trouble.at
+        if self.is_under_way() and newest > self._restorer.restored_index and not skips:
+            self._case = case._replace(came_again=is_same_command and _is_alike(case.trouble, trouble))
             return True
         if is_same_command:
             self._case = None
@@ -86,10 +97,10 @@ class Recheck:
             self._close(self._case)
 
     def _close(self, case: _Case) -> None:
-        self._case, trouble, began_with = None, case.trouble, self._restorer.restored_index
-        if trouble.at in self._majority.agreement.excuses or began_with <= case.had_begun_at:
+        self._case, trouble, restored = None, case.trouble, self._restorer.restored_index
+        if trouble.at in self._majority.agreement.excuses or restored <= case.restored_index:
             return
-        if case.came_again and began_with < trouble.at and self._restorer.has_restored_own():
+        if case.came_again and restored < trouble.at and self._restorer.has_restored_own():
             self._blame_snapshots(trouble)
         else:
             self.warning = f"{trouble.command}: {trouble.why}"
@@ -101,3 +112,12 @@ class Recheck:
         self._restorer.on_state_missing(trouble.name)
         differing = f"{trouble.why}; the likely cause: {MISSING_STATE}"
         self._majority.disown(trouble.at, trouble.request, differing, body=trouble.body, time_ms=trouble.time_ms)
+
+
+def _is_of_the_moment(trouble: Trouble) -> bool:
+    return trouble.status >= 500 or trouble.status in _TRY_LATER
+
+
+def _is_alike(first: Trouble, second: Trouble) -> bool:
+    """An early snapshot may lack some of the state too, and so give a third id. A refusal has to be the same one."""
+    return first.parts == second.parts if first.transient else first.status == second.status

@@ -6,8 +6,9 @@ cluster answered before is then in it (`_catch_up` has all conditions). When the
 can't be told, or a peer's snapshot leads further than the log, the cycle begins again; there is no re-delivery into a
 service of which it is not known how far it got.
 
-Four parts keep count of cycles that come to nothing:
+Five parts keep count of cycles that come to nothing:
 
+    `Recheck`       the first difference of a copy that was ready; it may keep the next one from `Rebuilds`
     `Rebuilds`      differences in a row, and the time that a service gets to load
     `Inquest`       ends with the same commands in question
     `Restorer`      starts from one snapshot; not those lost to a request (`_blame_request`), or to loading (`_judge`)

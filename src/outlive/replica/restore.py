@@ -178,18 +178,18 @@ class Restorer:
         """No start before this one leads to the present state."""
         return max(self._ordering.base.slot, self._earliest)
 
-    def has_later_snapshot(self) -> bool:
-        """Say whether a rebuild would start later than the service did."""
-        return any(snapshot.index > self.restored_index for snapshot in self._store.held)
+    @property
+    def newest_index(self) -> Index:
+        """Of the snapshot that a rebuild would start from; 0 for none."""
+        return next((snapshot.index for snapshot in self._store.held), 0)
 
     def start_early(self) -> None:
-        """Have the next start be the one that the service had, or the oldest since then, if that is not the newest.
+        """Have the next start be the one that the service had, or else the oldest since then.
 
         Never an earlier one: another version may have executed that part of the log.
         """
         first = max(self._first_slot, _slot_of(self._restored))
-        starts = sorted({slot for slot in (0, *map(_slot_of, self._store.held)) if slot >= first})
-        self._early = starts[0] if len(starts) > 1 else None
+        self._early = min((slot for slot in (0, *map(_slot_of, self._store.held)) if slot >= first), default=None)
 
     def refuse_before(self, index: Index, slot: Slot) -> None:
         """Ban all snapshots before the command at `index`, in `slot`, and take none of that age from a peer."""

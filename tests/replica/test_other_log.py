@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from outlive.errors import LogsDiffer
-from outlive.replica.outvoted import outvoted, refuse_if_outvoted
+from outlive.replica.other_log import outvoted, refuse_if_outvoted
 
 
 def test_a_start_is_refused_until_the_marker_is_deleted(tmp_path: Path) -> None:
