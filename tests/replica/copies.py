@@ -143,7 +143,9 @@ class Copy:
         self.restorer = restorer = Restorer(self.store, self.driver, self.ordering, self.transfer.obtain)
         self.recovery = Recovery(mode, self.process, self.ordering, self.applier, self.lane, self.pool, restorer)
         self.checkpoints.is_ready = lambda: self.recovery.ready
-        self.transfer.on_overtaken = self.recovery.on_overtaken
+        self.transfer.on_overtaken = self.recovery.starter.begin_again
+        if self.recovery.recheck is not None:
+            self.transfer.keeps_log = self.recovery.recheck.is_open
         self._running: list[asyncio.Task[None]] = []
 
     def run(self) -> None:

@@ -12,6 +12,7 @@ from tests.replica.parts import Request, http, until
 
 from outlive import limits
 from outlive.replica.majority import Trouble
+from outlive.replica.recheck import REPLAYS_MAX
 
 LAST = 26
 OUTVOTED = Trouble(LAST, "the body", blame="copy", status=200, request=b"POST /items HTTP/1.1")
@@ -115,24 +116,43 @@ async def test_a_service_that_was_loading_gets_its_early_start_again(copy: Copy)
     assert await outvote(copy, is_loading_at_first) == ["POST /items"]
 
 
-async def test_a_copy_without_a_later_snapshot_is_not_overtaken_either(copy: Copy) -> None:
-    """A peer's snapshot, fetched meanwhile, would have hidden the difference."""
-    for snapshot in copy.store.held:
-        copy.store.doubt(snapshot)
+async def test_a_snapshot_that_would_save_time_does_not_end_the_early_start(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SNAPSHOT_LEAD_ENTRIES", 1)
 
-    def gets_snapshots_on_the_way(life: int, name: int) -> bool:
-        if (life, name) == (1, 5):
-            copy.store.reconsider()
-            copy.transfer.on_overtaken()
+    def looks_around_on_the_way(life: int, name: int) -> bool:
+        copy.transfer.want(0)
         return (life, name) == (1, LAST)
 
-    assert await outvote(copy, gets_snapshots_on_the_way) == ["POST /items"]
+    assert await outvote(copy, looks_around_on_the_way) == ["POST /items"]
 
 
-async def test_a_snapshot_that_would_save_time_does_not_end_the_early_start(copy: Copy) -> None:
-    def is_overtaken_on_the_way(life: int, name: int) -> bool:
-        if (life, name) == (1, 5):
-            copy.transfer.on_overtaken()
-        return (life, name) == (1, LAST)
+async def test_peers_keep_their_logs_while_the_case_is_open(copy: Copy, tmp_path: Path) -> None:
+    peer, seen = Copy(2, tmp_path / "peer", copy.mesh), []
+    peer.run_transfer()
+    await until(lambda: peer.transfer.live() == {copy.me: 20})
 
-    assert await outvote(copy, is_overtaken_on_the_way) == ["POST /items"]
+    def asks_the_peer(life: int, name: int) -> bool:
+        copy.transfer.announce()
+        seen.append(peer.transfer.live()[copy.me])
+        return False
+
+    await outvote(copy, asks_the_peer)
+    assert seen[-1] == 0
+    await until(lambda: peer.transfer.live() == {copy.me: 20})
+    await peer.close()
+
+
+async def test_a_copy_that_never_gets_to_the_command_lets_go_of_the_log(copy: Copy) -> None:
+    kept: list[bool] = []
+
+    def is_rebuilt_at_once(life: int, name: int) -> bool:
+        if life <= REPLAYS_MAX + 1 and len(kept) < life:
+            kept.append(copy.transfer.keeps_log())
+            copy.majority.on_rebuild(Trouble(1, "a command is set aside"))
+        copy.restorer.reset_counts()
+        return False
+
+    await outvote(copy, is_rebuilt_at_once)
+    assert kept == [True] * REPLAYS_MAX + [False]

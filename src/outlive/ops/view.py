@@ -76,7 +76,7 @@ PARTED_HINT = (
     " state; if the place means nothing, name it with --snapshot-ignore"
 )
 OUTVOTED_HINT = (
-    "it agrees since it was restored; if the others had been restored too, the export may leave state out, so look at"
+    "it has been restored since; if the others had been restored too, the export may leave state out, so look at"
     " what that request did"
 )
 NOBODY_EXECUTES = "the service is not up at any replica: if that lasts, the leader's log says why"

@@ -10,15 +10,18 @@ the loss. So it first gets an early start: the one it had, or the oldest since t
     it differs again        it differs too              the snapshots are not the cause; `Rebuilds` goes on
     anything else           it agrees                   it serves, with a `warning`
 
-A status that says "try again later" gets no recheck. It is an accident as a rule, and may pass between two starts.
+While a case is open, no replica cuts its log, and this one takes no shortcut by a snapshot (`Transfer.keeps_log`).
+A status that says "try again later" opens none. It is an accident as a rule, and may pass between two starts.
 """
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import asyncio
+from dataclasses import dataclass
 
 import structlog
 
+from outlive import limits
 from outlive.replica.letters import MISSING_STATE
 from outlive.replica.majority import Majority, Trouble
 from outlive.replica.restore import Restorer
@@ -27,10 +30,13 @@ from outlive.types import Index
 log = structlog.get_logger(room="replica")
 
 NEWEST_IS_NEXT = "that was from an early start, so the newest snapshot is tried"
+REPLAYS_MAX = 12
+"""Enough for a service that loads for minutes. One that never gets to the command must not keep all logs for ever."""
 _TRY_LATER = (408, 423, 425, 429)
 
 
-class _Case(NamedTuple):
+@dataclass
+class _Case:
     """The difference that is being rechecked."""
 
     trouble: Trouble
@@ -38,6 +44,7 @@ class _Case(NamedTuple):
     """Of the snapshot that the outvoted service had started from; 0 for none."""
     came_again: bool = False
     """The early start has gone wrong at the same command, and in a like way."""
+    replays: int = 0
 
 
 class Recheck:
@@ -49,75 +56,81 @@ class Recheck:
         self._restorer = restorer
         self._majority = majority
         self._case: _Case | None = None
-        self._was_ready = False
-        """Since the last difference. Those of a copy that does not get ready are left to `Rebuilds`."""
+        self._last_opened_at: Index = 0
+        """A command gets one case. Otherwise `Rebuilds` might never see it differ twice."""
 
-    def is_under_way(self) -> bool:
-        """Say whether the service has its early start, and has not got past the command yet."""
-        case = self._case
-        return case is not None and self._restorer.is_early and self._majority.agreement.confirmed < case.trouble.at
+    def is_open(self) -> bool:
+        """Say whether there is a case without a result."""
+        return self._case is not None
+
+    async def watch(self) -> None:
+        """Close the case once this replay has given the agreed answer; ends by being cancelled."""
+        if (case := self._case) is not None:
+            case.replays += 1
+            if case.replays > REPLAYS_MAX:
+                self._close(case)
+        while True:
+            await asyncio.sleep(limits.SWEEP_SECONDS)
+            self.close_if_agreed()
+
+    def close_if_agreed(self) -> None:
+        """Draw the conclusion, if the service has got past the command."""
+        case, restorer = self._case, self._restorer
+        if case is None or self._majority.agreement.confirmed < case.trouble.at:
+            return
+        if case.trouble.at in self._majority.agreement.excuses:
+            self._case = None
+        elif case.came_again and restorer.has_restored_own() and restorer.restored_index < case.trouble.at:
+            self._blame_snapshots(case.trouble)
+        else:
+            self._close(case)
 
     def take(self, trouble: Trouble) -> bool:
         """Learn of a difference. Return True if the newest snapshot gets a try before it counts against the copy."""
-        if trouble.blame == "copy":
-            was_ready, self._was_ready = self._was_ready, False
-            if was_ready:
-                self._open(trouble)
-            elif self._case is not None:
-                return self._go_on(self._case, trouble)
-        elif trouble.transient and self.is_under_way():
-            self._restorer.start_early()  # the service may have been loading
+        self.close_if_agreed()
+        case = self._case
+        if case is None:
+            self._open(trouble)
+        elif trouble.blame != "copy":
+            if trouble.transient and self._restorer.is_early:
+                self._restorer.start_early()  # the service may have been loading
+        elif self._newest_may_help(case, trouble):
+            case.came_again = _is_alike(case.trouble, trouble)
+            return True
+        elif trouble.at == case.trouble.at:
+            self._case = None
+        else:
+            self._close(case)
         return False
 
     def _open(self, trouble: Trouble) -> None:
-        if not _is_of_the_moment(trouble):
-            self._case = _Case(trouble, self._restorer.restored_index)
+        is_of_the_moment = trouble.status >= 500 or trouble.status in _TRY_LATER
+        if trouble.blame == "copy" and not is_of_the_moment and trouble.at != self._last_opened_at:
+            self._case, self._last_opened_at = _Case(trouble, self._restorer.restored_index), trouble.at
             self._restorer.start_early()
 
-    def _go_on(self, case: _Case, trouble: Trouble) -> bool:
-        """The newest snapshot is no way out if it is the early one, or would only skip the command."""
-        is_same_command, newest = trouble.at == case.trouble.at, self._restorer.newest_index
-        skips = is_same_command and newest >= trouble.at
-        if self.is_under_way() and newest > self._restorer.restored_index and not skips:
-            self._case = case._replace(came_again=is_same_command and _is_alike(case.trouble, trouble))
-            return True
-        if is_same_command:
-            self._case = None
-        return False
-
-    def note_end(self) -> None:
-        """Learn that the service is about to be ended. An early start may have done its job without getting ready."""
-        if self._case is not None and self._restorer.is_early and not self.is_under_way():
-            self._close(self._case)
-
-    def note_ready(self) -> None:
-        """Learn that the copy has given the agreed answers."""
-        self._was_ready = True
-        if self._case is not None:
-            self._close(self._case)
+    def _newest_may_help(self, case: _Case, trouble: Trouble) -> bool:
+        """It can't if it is the early one, or would only skip the command."""
+        restorer = self._restorer
+        skips = restorer.newest_index >= trouble.at == case.trouble.at
+        return restorer.is_early and restorer.newest_index > restorer.restored_index and not skips
 
     def _close(self, case: _Case) -> None:
-        self._case, trouble, restored = None, case.trouble, self._restorer.restored_index
-        if trouble.at in self._majority.agreement.excuses or restored <= case.restored_index:
-            return
-        if case.came_again and restored < trouble.at and self._restorer.has_restored_own():
-            self._blame_snapshots(trouble)
-        else:
-            self.warning = f"{trouble.command}: {trouble.why}"
-            log.warning("this copy was outvoted, and agrees since it was restored", what=self.warning)
+        """Go on. A service that has started later than the outvoted one may have forgotten what that knew."""
+        self._case = None
+        if self._restorer.restored_index > case.restored_index:
+            self.warning = f"{case.trouble.command}: {case.trouble.why}"
+            log.warning("this copy was outvoted, and has been restored since", what=self.warning)
 
     def _blame_snapshots(self, trouble: Trouble) -> None:
         """Refuse writes: each further one may overwrite something. After the drop all copies start early."""
+        self._case = None
         log.error("a snapshot leaves state out, and most copies have answered without it", index=trouble.at)
         self._restorer.on_state_missing(trouble.name)
         differing = f"{trouble.why}; the likely cause: {MISSING_STATE}"
         self._majority.disown(trouble.at, trouble.request, differing, body=trouble.body, time_ms=trouble.time_ms)
 
 
-def _is_of_the_moment(trouble: Trouble) -> bool:
-    return trouble.status >= 500 or trouble.status in _TRY_LATER
-
-
 def _is_alike(first: Trouble, second: Trouble) -> bool:
     """An early snapshot may lack some of the state too, and so give a third id. A refusal has to be the same one."""
-    return first.parts == second.parts if first.transient else first.status == second.status
+    return first.at == second.at and (first.parts == second.parts if first.transient else first.status == second.status)

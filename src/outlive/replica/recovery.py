@@ -8,7 +8,7 @@ service of which it is not known how far it got.
 
 Five parts keep count of cycles that come to nothing:
 
-    `Recheck`       the first difference of a copy that was ready; it may keep the next one from `Rebuilds`
+    `Recheck`       the starts after a difference; it may keep the next difference from `Rebuilds`
     `Rebuilds`      differences in a row, and the time that a service gets to load
     `Inquest`       ends with the same commands in question
     `Restorer`      starts from one snapshot; not those lost to a request (`_blame_request`), or to loading (`_judge`)
@@ -149,11 +149,6 @@ class Recovery:
         if first <= self.starter.began_with <= last and self._state != "ready":
             self.starter.overtaken.set()
 
-    def on_overtaken(self) -> None:
-        """Start over from a snapshot that leads further; but an early start is slow on purpose."""
-        if self.recheck is None or not self.recheck.is_under_way():
-            self.starter.begin_again()
-
     def _need_snapshot_after(self, restorer: Restorer, at: Index) -> None:
         """Start over from a peer's snapshot that was taken after the note at `at`, which is just being read."""
         restorer.refuse_before(at, self._majority.ahead.point)
@@ -168,8 +163,6 @@ class Recovery:
         try:
             while True:
                 await self._cycle()
-                if self.recheck is not None:
-                    self.recheck.note_end()
                 self._enter("down")
                 if self._mode == "contract":
                     self._applier.stop()
@@ -245,7 +238,9 @@ class Recovery:
         hanging = asyncio.create_task(self._wait_hung())
         watching = asyncio.create_task(self._inquest.watch())
         refusing = asyncio.create_task(self._refuse_short_log())
-        tasks = (catching_up, dying, failing, differing, overtaken, hanging, watching, refusing)
+        tasks = [catching_up, dying, failing, differing, overtaken, hanging, watching, refusing]
+        if self.recheck is not None:
+            tasks.append(asyncio.create_task(self.recheck.watch()))
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
@@ -311,7 +306,7 @@ class Recovery:
             if self._restorer is not None:
                 self._restorer.note_ready(self._majority.agreement.excuses)
             if self.recheck is not None:
-                self.recheck.note_ready()
+                self.recheck.close_if_agreed()  # now, so that no status says ready without the result
             self._awake_at = self._loop.time()
             self._enter("ready")
             await self._fallen_behind()

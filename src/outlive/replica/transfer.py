@@ -101,6 +101,8 @@ class Transfer:
         rng: random.Random,
     ) -> None:
         self.on_overtaken: Callable[[], None] = lambda: None
+        self.keeps_log: Callable[[], bool] = lambda: False
+        """Whether this copy executes the log on purpose. Then it takes no shortcut, and peers don't trim."""
         self.samples: Samples | None = None
         self.misread: KeptMisread | None = None
         self.version = ""
@@ -183,8 +185,11 @@ class Transfer:
         return same_members and not self._beats_replay(held[0].index, held[0].size, order.last_index)
 
     def live(self) -> dict[ReplicaId, Slot]:
-        """Return the slot of the newest snapshot of every peer that was heard lately; 0 where it has none."""
-        return {peer: offer.slot for peer, offer in self._offers().items()}
+        """Return the slot of the newest snapshot of every peer that was heard lately; 0 where it has none.
+
+        So far the log may be cut. That is why it is 0, too, for a peer that wants the log kept.
+        """
+        return {peer: 0 if offer.keeps_log else offer.slot for peer, offer in self._offers().items()}
 
     def behind(self, index: Index) -> list[ReplicaId]:
         """Return the peers that were heard lately, and are not as far as `index`."""
@@ -235,9 +240,8 @@ class Transfer:
         newest, trusted = _described(next(iter(store.held), None)), _described(store.trusted)
         full = not self._ordering.writable
         proven_hash = trusted[-1] if store.is_proven(trusted[-1]) else b""
-        offer = Offer(
-            self._applied(), *newest, store.proven_slot, full, reads, misread, trusted, self.version, proven_hash
-        )
+        applied, proven, keeps_log = self._applied(), store.proven_slot, self.keeps_log()
+        offer = Offer(applied, *newest, proven, full, reads, misread, trusted, self.version, proven_hash, keeps_log)
         self._channel.send(to, CODEC.encode(offer))
 
     def _on_offer(self, sender: ReplicaId, offer: Offer) -> None:
@@ -394,6 +398,8 @@ class Transfer:
 
     def _is_useful(self, offer: Offer) -> bool:
         """Say whether it is worth having, though the log leads on without it."""
+        if self.keeps_log():
+            return False
         return offer.slot <= self.store.proven_slot and (self._saves_time(offer) or self._allows_trimming(offer))
 
     def _allows_trimming(self, offer: Offer) -> bool:
@@ -411,4 +417,5 @@ class Transfer:
 
     def _beats_replay(self, index: Index, size: int, applied: Index) -> bool:
         """As `beats_replay`; but the log is the safer way before a drill has passed, or after a restore has failed."""
-        return self.store.proven_slot > 0 and not self.store.doubted and beats_replay(index, size, applied)
+        is_safe = self.store.proven_slot > 0 and not self.store.doubted and not self.keeps_log()
+        return is_safe and beats_replay(index, size, applied)

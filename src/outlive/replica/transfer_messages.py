@@ -37,6 +37,8 @@ class Offer(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """Of its service."""
     proven_hash: bytes = b""
     """The hash of `trusted` if that is proven. It is empty if `trusted` is merely where the log starts."""
+    keeps_log: bool = False
+    """It is finding out whether snapshots lack state, so nobody may cut the log: see `recheck`."""
 
     def of_trusted(self) -> Offer:
         """Return the offer of that one."""

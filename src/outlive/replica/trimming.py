@@ -46,8 +46,8 @@ class Trimmer:
         point: Callable[[], Slot],
         live: Callable[[], Mapping[ReplicaId, Slot]],
     ) -> None:
-        self.lacks_state: Callable[[], bool] = lambda: False
-        """Whether all snapshots lack state, even those that a drill has proven. Then only the log leads to it."""
+        self.keeps_log: Callable[[], bool] = lambda: False
+        """Whether all snapshots may lack state, even those that a drill has proven. Then only the log leads to it."""
         self._ordering = ordering
         self._store = store
         self._point = point
@@ -67,7 +67,7 @@ class Trimmer:
 
     def look(self) -> None:
         """Trim what may be trimmed now, and warn if the log has become long all the same."""
-        if self._store is not None and not self.lacks_state():
+        if self._store is not None and not self.keeps_log():
             live = self._live()
             others = [live[member] for member in self._ordering.membership.members if member in live]
             own = [snapshot.slot for snapshot in self._store.held if snapshot.slot <= self._point()]

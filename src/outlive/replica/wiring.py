@@ -139,7 +139,9 @@ class Copy:
             address, options.ready, self._sign_is_due, lambda: max(self.lane.heard_at, self.pool.heard_at)
         )
         if self.transfer is not None:
-            self.transfer.on_overtaken = self.recovery.on_overtaken
+            self.transfer.on_overtaken = self.recovery.starter.begin_again
+            if self.recovery.recheck is not None:
+                self.transfer.keeps_log = self.recovery.recheck.is_open
         self.desk = AnswerDesk(ordering, applier, reads, self.tunnels, self.recovery, world, observe)
         others = MeshChannel(mesh, Channel.READS)
         self._one_copy = OneCopy(options.me, others, majority, reads, lambda: self.recovery.ready, new_id)
@@ -179,7 +181,7 @@ class Copy:
                 parted.last, f"their state at {parted.where} ({parted.cause})", parted.equal_until
             )
         trimmer = Trimmer(ordering, store, lambda: applier.point, transfer.live)
-        trimmer.lacks_state = lambda: read_back is not None and read_back.misread.found is not None
+        trimmer.keeps_log = lambda: transfer.keeps_log() or bool(read_back and read_back.misread.found)
         return trimmer
 
     @property
