@@ -333,7 +333,7 @@ def test_no_deploy_rests_on_a_snapshot_that_is_known_to_leave_state_out(tmp_path
     directory.stopped(cluster)[0].misread(one.digest, ()).learn(Misread(one.digest, Difference("GET /a", ANSWER, "")))
     if mended:
         cluster = directory.admit(cluster, Version(["mended"], {}), keep_log=True)
-    way_out = "run it once more" if mended else "first mend only the export .* --keep-log"
+    way_out = "run it once more" if mended else "first mend only the export or the restore .* --keep-log"
     with pytest.raises(IdentityRefused, match=rf"leave state out: .* changes GET /a, its answer .* {way_out}"):
         directory.admit(cluster, two)
     assert directory.admit(cluster, two, ignored=["GET /a"]).versions == [two]

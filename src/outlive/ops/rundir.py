@@ -326,8 +326,9 @@ class RunDirectory:
         known = (one.misread(by, ignored).found for by in takers or [cluster.versions[0].digest] for one in replicas)
         if found := next(filter(None, known), None):
             mend = (
-                "first mend only the export of that version, run it with --keep-log, and write once (if writes are"
-                " refused, drop the dead letter before); it gets back what the log still holds"
+                "first mend only the export or the restore of that version, run it with --keep-log, and write once (if"
+                " writes are refused, drop the dead letter before); it gets back what the log still holds"
+                f"{self._how_to_undo()}"
             )
             if found.version != cluster.versions[0].digest:
                 mend = (
@@ -339,10 +340,13 @@ class RunDirectory:
                 f"if this version answers the requests since alike, add --keep-log; {way_back}" if way_back else mend,
             )
 
+    def _how_to_undo(self) -> str:
+        undo = "; to undo a deploy and all writes since, give the newest before-N in there as --data-dir"
+        return undo if any(self.path.glob("before-*")) else ""
+
     def _refuse_if_doubted(self, cluster: ClusterInfo, change: str, version: Version) -> None:
         """Raise IdentityRefused if a restore or a drill has failed, except in a deploy which this version undoes."""
         if cluster.snapshots_doubted and not self._undoes_deploy(cluster, version):
-            undo = "to undo a deploy and all writes since, give the newest before-N in there as --data-dir; "
             earlier = self._earlier_version(cluster)
             before = next((one for _, one in self._versions_left(cluster) if one.digest == earlier), version)
             way_back = (
@@ -351,8 +355,7 @@ class RunDirectory:
             raise IdentityRefused(
                 f"{change}, and the snapshots have failed a restore or a drill{way_back} - {self.path}",
                 "if this change mends that, and answers requests as the last version did, add --keep-log; if a flag"
-                f" does, run the last version once with that; {undo if any(self.path.glob('before-*')) else ''}"
-                "`outlive logs` says what failed",
+                f" does, run the last version once with that{self._how_to_undo()}; `outlive logs` says what failed",
             )
 
     def _undoes_deploy(self, cluster: ClusterInfo, version: Version) -> bool:
@@ -394,7 +397,8 @@ class RunDirectory:
             raise IdentityRefused(
                 "the last version may have migrated the state or rolled it back, but took no write and so no snapshot:"
                 f" this one would get the state from before that - {self.path}",
-                "run the last version, write once, and stop it; if this one takes the older state, add --keep-log",
+                "if this one takes the older state, as a mend of a restore that lost data does, add --keep-log; else,"
+                " if the last version's data is sound, run it, write once, and stop it",
             )
 
     def _earlier_version(self, cluster: ClusterInfo) -> str | None:
