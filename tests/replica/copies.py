@@ -145,7 +145,7 @@ class Copy:
         self.checkpoints.is_ready = lambda: self.recovery.ready
         self.transfer.on_overtaken = self.recovery.starter.begin_again
         if self.recovery.recheck is not None:
-            self.transfer.keeps_log = self.recovery.recheck.is_open
+            self.transfer.keeps_log = self.recovery.recheck.needs_log
         self._running: list[asyncio.Task[None]] = []
 
     def run(self) -> None:

@@ -11,8 +11,9 @@ from tests.replica.copies import Copy, Mesh, bodies
 from tests.replica.parts import Request, http, until
 
 from outlive import limits
+from outlive.replica import recheck
 from outlive.replica.majority import Trouble
-from outlive.replica.recheck import REPLAYS_MAX
+from outlive.types import Outcome
 
 LAST = 26
 OUTVOTED = Trouble(LAST, "the body", blame="copy", status=200, request=b"POST /items HTTP/1.1")
@@ -107,6 +108,29 @@ async def test_a_wrong_answer_of_another_kind_does_not_blame_the_snapshots(copy:
     assert warning(copy)
 
 
+@pytest.mark.parametrize(("lives", "blamed"), [((1,), []), ((1, 3), ["POST /items"])])
+async def test_a_refusal_has_to_come_back_after_the_newest_snapshot_has_agreed(
+    copy: Copy, lives: tuple[int, ...], blamed: list[str]
+) -> None:
+    parts = copy.majority.digest_of.parts(Outcome(200, b"", b"another"))
+    refused = OUTVOTED._replace(transient=True, parts=parts)
+    found = await outvote(copy, lambda life, name: life in lives and name == LAST, refused)
+    await until(lambda: not copy.transfer.keeps_log())
+    assert (found, len(copy.process.lives), warning(copy)) == (blamed, 3 + len(lives), "")
+
+
+async def test_a_service_that_stays_down_lets_go_of_the_log(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(recheck, "DOWN_SECONDS_MAX", 0.2)
+    copy.restorer.log_is_coming = lambda: True
+    for snapshot in copy.store.held:
+        copy.store.doubt(snapshot)
+    copy.ordering.trim(copy.ordering.base_at(10))
+    copy.majority.on_rebuild(OUTVOTED)
+    await until(copy.transfer.keeps_log)
+    await until(lambda: not copy.transfer.keeps_log())
+    assert not copy.recovery.ready
+
+
 async def test_a_service_that_was_loading_gets_its_early_start_again(copy: Copy) -> None:
     def is_loading_at_first(life: int, name: int) -> bool:
         if (life, name) == (1, 1):
@@ -148,11 +172,11 @@ async def test_a_copy_that_never_gets_to_the_command_lets_go_of_the_log(copy: Co
     kept: list[bool] = []
 
     def is_rebuilt_at_once(life: int, name: int) -> bool:
-        if life <= REPLAYS_MAX + 1 and len(kept) < life:
+        if life <= recheck.REPLAYS_MAX + 1 and len(kept) < life:
             kept.append(copy.transfer.keeps_log())
             copy.majority.on_rebuild(Trouble(1, "a command is set aside"))
         copy.restorer.reset_counts()
         return False
 
     await outvote(copy, is_rebuilt_at_once)
-    assert kept == [True] * REPLAYS_MAX + [False]
+    assert kept == [True] * recheck.REPLAYS_MAX + [False]

@@ -10,6 +10,9 @@ the loss. So it first gets an early start: the one it had, or the oldest since t
     it differs again        it differs too              the snapshots are not the cause; `Rebuilds` goes on
     anything else           it agrees                   it serves, with a `warning`
 
+A refusal of what the others accepted has to come from one more early start, after the newest has agreed. Otherwise a
+lock that was released between two starts would stop all writes.
+
 While a case is open, no replica cuts its log, and this one takes no shortcut by a snapshot (`Transfer.keeps_log`).
 A status that says "try again later" opens none. It is an accident as a rule, and may pass between two starts.
 """
@@ -32,6 +35,9 @@ log = structlog.get_logger(room="replica")
 NEWEST_IS_NEXT = "that was from an early start, so the newest snapshot is tried"
 REPLAYS_MAX = 12
 """Enough for a service that loads for minutes. One that never gets to the command must not keep all logs for ever."""
+DOWN_SECONDS_MAX = 600.0
+"""Nor must one that does not come up."""
+ONCE_MORE = "its refusal may have passed by itself, so the early start is tried once more"
 _TRY_LATER = (408, 423, 425, 429)
 
 
@@ -44,6 +50,8 @@ class _Case:
     """Of the snapshot that the outvoted service had started from; 0 for none."""
     came_again: bool = False
     """The early start has gone wrong at the same command, and in a like way."""
+    may_have_passed: bool = False
+    """It was a refusal, and no start from the newest snapshot has agreed yet."""
     replays: int = 0
 
 
@@ -58,10 +66,13 @@ class Recheck:
         self._case: _Case | None = None
         self._last_opened_at: Index = 0
         """A command gets one case. Otherwise `Rebuilds` might never see it differ twice."""
+        self._loop = asyncio.get_running_loop()
+        self._up_at = self._loop.time()
+        """When the service was last seen to replay or serve."""
 
-    def is_open(self) -> bool:
-        """Say whether there is a case without a result."""
-        return self._case is not None
+    def needs_log(self) -> bool:
+        """Say whether a case is open, and may yet come to a result."""
+        return self._case is not None and self._loop.time() - self._up_at < DOWN_SECONDS_MAX
 
     async def watch(self) -> None:
         """Close the case once this replay has given the agreed answer; ends by being cancelled."""
@@ -70,20 +81,25 @@ class Recheck:
             if case.replays > REPLAYS_MAX:
                 self._close(case)
         while True:
+            self._up_at = self._loop.time()
             await asyncio.sleep(limits.SWEEP_SECONDS)
             self.close_if_agreed()
 
     def close_if_agreed(self) -> None:
         """Draw the conclusion, if the service has got past the command."""
         case, restorer = self._case, self._restorer
-        if case is None or self._majority.agreement.confirmed < case.trouble.at:
+        if case is None or self._majority.agreement.confirmed < case.trouble.at or restorer.is_early_next:
             return
         if case.trouble.at in self._majority.agreement.excuses:
             self._case = None
-        elif case.came_again and restorer.has_restored_own() and restorer.restored_index < case.trouble.at:
-            self._blame_snapshots(case.trouble)
-        else:
+        elif not (case.came_again and restorer.has_restored_own() and restorer.restored_index < case.trouble.at):
             self._close(case)
+        elif case.may_have_passed:
+            case.came_again = case.may_have_passed = False
+            restorer.start_early(case.restored_index)
+            self._majority.on_rebuild(Trouble(case.trouble.at, ONCE_MORE))
+        else:
+            self._blame_snapshots(case.trouble)
 
     def take(self, trouble: Trouble) -> bool:
         """Learn of a difference. Return True if the newest snapshot gets a try before it counts against the copy."""
@@ -93,7 +109,7 @@ class Recheck:
             self._open(trouble)
         elif trouble.blame != "copy":
             if trouble.transient and self._restorer.is_early:
-                self._restorer.start_early()  # the service may have been loading
+                self._restorer.start_early(case.restored_index)  # the service may have been loading
         elif self._newest_may_help(case, trouble):
             case.came_again = _is_alike(case.trouble, trouble)
             return True
@@ -106,8 +122,9 @@ class Recheck:
     def _open(self, trouble: Trouble) -> None:
         is_of_the_moment = trouble.status >= 500 or trouble.status in _TRY_LATER
         if trouble.blame == "copy" and not is_of_the_moment and trouble.at != self._last_opened_at:
-            self._case, self._last_opened_at = _Case(trouble, self._restorer.restored_index), trouble.at
-            self._restorer.start_early()
+            self._case = _Case(trouble, self._restorer.restored_index, may_have_passed=trouble.transient)
+            self._last_opened_at = trouble.at
+            self._restorer.start_early(self._case.restored_index)
 
     def _newest_may_help(self, case: _Case, trouble: Trouble) -> bool:
         """It can't if it is the early one, or would only skip the command."""

@@ -183,13 +183,15 @@ class Restorer:
         """Of the snapshot that a rebuild would start from; 0 for none."""
         return next((snapshot.index for snapshot in self._store.held), 0)
 
-    def start_early(self) -> None:
-        """Have the next start be the one that the service had, or else the oldest since then.
+    @property
+    def is_early_next(self) -> bool:
+        """Whether `start_early` has been asked since the service was started."""
+        return self._early is not None
 
-        Never an earlier one: another version may have executed that part of the log.
-        """
-        first = max(self._first_slot, _slot_of(self._restored))
-        self._early = min((slot for slot in (0, *map(_slot_of, self._store.held)) if slot >= first), default=None)
+    def start_early(self, since: Index) -> None:
+        """Have the next start be the oldest from index `since` on. Another version may have executed what is before."""
+        starts = (0, 0), *((snapshot.slot, snapshot.index) for snapshot in self._store.held)
+        self._early = min((slot for slot, index in starts if slot >= self._first_slot and index >= since), default=None)
 
     def refuse_before(self, index: Index, slot: Slot) -> None:
         """Ban all snapshots before the command at `index`, in `slot`, and take none of that age from a peer."""
