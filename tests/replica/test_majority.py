@@ -210,6 +210,20 @@ async def test_a_drills_words_are_kept_though_the_snapshot_ends_at_an_operators_
     assert view.rulings.halts.snapshots_suspected
 
 
+async def test_a_success_that_came_of_missing_state_stops_writes_and_is_given_up_by_the_drop(tmp_path: Path) -> None:
+    """Else all copies would be rebuilt for minutes, and then go on from a snapshot that holds it."""
+    three = Three(tmp_path, 1)
+    view = three.views[ONE]
+    for me in three.views:
+        three.answer(me, 1, status=201)
+    await until(lambda: view.agreement.agreed == 1)
+    three.views[THREE].disown_majority(Trouble(1, "", undone=True), "status 409, not 201")
+    await until(lambda: view.rulings.halting)
+    view.rulings.tell(Resume(1))
+    await until(lambda: not view.rulings.halting)
+    assert view.agreement.is_given_up(1)
+
+
 async def test_a_copy_that_can_not_be_kept_the_same_halts_writes_everywhere(tmp_path: Path) -> None:
     three = Three(tmp_path, 2)
     three.views[THREE].disown(1, b"POST / HTTP/1.1", "the body")

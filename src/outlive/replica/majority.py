@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+import msgspec
 import structlog
 
 from outlive import limits
@@ -439,6 +440,11 @@ class Majority:
         while self.agreement.was_set_aside(last):
             last -= 1  # that one changed nothing, and its own letter would be overwritten, or its drop taken for ours
         self.rulings.disown(Unrepeatable(self._me, last, b"", differing, equal_until=equal_until))
+
+    def disown_majority(self, trouble: Trouble, differing: str) -> None:
+        """The same, if this copy's wrong answer has turned out to be the right one."""
+        note = Unrepeatable(self._me, trouble.at, trouble.request, differing, trouble.undone, body=trouble.body)
+        self.rulings.disown(msgspec.structs.replace(note, time_ms=trouble.time_ms, majority_is_wrong=True))
 
     def mark_sound_until(self, last: Index) -> None:
         """Take note that the service holds the commands up to `last`, and nothing else."""

@@ -73,6 +73,8 @@ class Unrepeatable(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """Its sender knew that the command's letter had been dropped. Otherwise such a note is late, and is ignored."""
     time_ms: int = 0
     """Of the request; 0 if no single one is to blame."""
+    majority_is_wrong: bool = False
+    """The agreed answer is the one that came of missing state (`recheck`). So this one copy's word stops writes."""
 
     @property
     def since(self) -> Index:

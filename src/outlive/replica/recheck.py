@@ -144,8 +144,7 @@ class Recheck:
         self._case = None
         log.error("a snapshot leaves state out, and most copies have answered without it", index=trouble.at)
         self._restorer.on_state_missing(trouble.name)
-        differing = f"{trouble.why}; the likely cause: {MISSING_STATE}"
-        self._majority.disown(trouble.at, trouble.request, differing, body=trouble.body, time_ms=trouble.time_ms)
+        self._majority.disown_majority(trouble, f"{trouble.why}; the likely cause: {MISSING_STATE}")
 
 
 def _is_alike(first: Trouble, second: Trouble) -> bool:

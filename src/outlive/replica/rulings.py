@@ -367,6 +367,8 @@ class Rulings:
         """Of the notes in `retrials`, those that set a command aside. The others end a halt."""
         self.retrials: dict[Index, Retrial] = {}
         """By the index of the note that had writes go on, or that set a command aside."""
+        self._wrong_successes: set[Index] = set()
+        """Commands that succeeded only for lack of state. Held to that, no copy could start early after the drop."""
         self._dealt_with = {*self._before.dealt_with}
         """Commands of which an operator has said that writes go on."""
         self.unable = {
@@ -423,6 +425,8 @@ class Rulings:
         a success is `undone`   they may be sick, and      writes are refused, and the copies stay away:
                                 stay away; writes go on    only an operator may accept the loss
         any other difference    writes are refused         the same, and since then only statuses count
+
+        A note that says `majority_is_wrong` stops writes in either row.
         """
         if note == self._disowned:
             self._disowned = None
@@ -430,7 +434,9 @@ class Rulings:
             return
         self._dealt_with.discard(note.index)
         self.unable[note.replica] = note
-        if note.undone and not self._most_lack_a_write():
+        if note.undone and note.majority_is_wrong:
+            self._wrong_successes.add(note.index)
+        elif note.undone and not self._most_lack_a_write():
             return
         voters = self._ahead.electorate
         self.halts.begin(at + 1, Ruling(note.index, "differs", note.differing, note.since))
@@ -444,9 +450,9 @@ class Rulings:
         """Take writes again that were refused because of the command at `index`.
 
         If copies could not give the answers since then again, they are not held to them any more: the operator knows.
-        But what clients were told of is lost only if most copies lack it.
+        But what clients were told of is lost only if most copies lack it, or should never have accepted it.
         """
-        lost = self._most_lack_a_write(index)
+        lost = self._most_lack_a_write(index) or index in self._wrong_successes
         if for_good:
             self._dealt_with.add(index)
         if self._disowned is not None and self._disowned.index == index:
