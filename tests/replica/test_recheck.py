@@ -131,6 +131,21 @@ async def test_a_service_that_stays_down_lets_go_of_the_log(copy: Copy, monkeypa
     assert not copy.recovery.ready
 
 
+async def test_a_newest_snapshot_that_goes_wrong_sooner_is_blamed_too(copy: Copy) -> None:
+    assert await outvote(copy, lambda life, name: (life, name) in ((1, LAST), (2, 22))) == ["POST /items"]
+
+
+async def test_a_service_that_is_killed_gets_its_early_start_again(copy: Copy) -> None:
+    kills = []
+
+    def is_killed_at_first(life: int, name: int) -> bool:
+        if (life, name) == (1, 5):
+            kills.append(asyncio.create_task(copy.process.kill()))
+        return name == LAST and bodies(1, 1)[0] in copy.keeper.bodies()
+
+    assert await outvote(copy, is_killed_at_first) == ["POST /items"]
+
+
 async def test_a_service_that_was_loading_gets_its_early_start_again(copy: Copy) -> None:
     def is_loading_at_first(life: int, name: int) -> bool:
         if (life, name) == (1, 1):

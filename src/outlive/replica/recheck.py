@@ -7,7 +7,8 @@ the loss. So it first gets an early start: the one it had, or the oldest since t
     from the early start    from the newest snapshot    what follows
     it agrees               is not tried                it serves; with a `warning`, unless that was the start it had
     it differs again        it agrees                   the snapshots lack state: writes are refused, the log is kept
-    it differs again        it differs too              the snapshots are not the cause; `Rebuilds` goes on
+    it differs again        it differs sooner           the same
+    it differs again        it differs there too        the snapshots are not the cause; `Rebuilds` goes on
     anything else           it agrees                   it serves, with a `warning`
 
 A refusal of what the others accepted has to come from one more early start, after the newest has agreed. Otherwise a
@@ -48,6 +49,7 @@ class _Case:
     trouble: Trouble
     restored_index: Index
     """Of the snapshot that the outvoted service had started from; 0 for none."""
+    wants_early: bool = True
     came_again: bool = False
     """The early start has gone wrong at the same command, and in a like way."""
     may_have_passed: bool = False
@@ -66,6 +68,8 @@ class Recheck:
         self._case: _Case | None = None
         self._last_opened_at: Index = 0
         """A command gets one case. Otherwise `Rebuilds` might never see it differ twice."""
+        self._is_leaving = False
+        """The service has agreed, and is about to make room for one more early start."""
         self._loop = asyncio.get_running_loop()
         self._up_at = self._loop.time()
         """When the service was last seen to replay or serve."""
@@ -76,10 +80,11 @@ class Recheck:
 
     async def watch(self) -> None:
         """Close the case once this replay has given the agreed answer; ends by being cancelled."""
+        self._is_leaving = False
         if (case := self._case) is not None:
             case.replays += 1
             if case.replays > REPLAYS_MAX:
-                self._close(case)
+                self._close(case, is_settled=False)
         while True:
             self._up_at = self._loop.time()
             await asyncio.sleep(limits.SWEEP_SECONDS)
@@ -88,15 +93,15 @@ class Recheck:
     def close_if_agreed(self) -> None:
         """Draw the conclusion, if the service has got past the command."""
         case, restorer = self._case, self._restorer
-        if case is None or self._majority.agreement.confirmed < case.trouble.at or restorer.is_early_next:
+        if case is None or self._majority.agreement.confirmed < case.trouble.at or self._is_leaving:
             return
         if case.trouble.at in self._majority.agreement.excuses:
             self._case = None
         elif not (case.came_again and restorer.has_restored_own() and restorer.restored_index < case.trouble.at):
-            self._close(case)
+            self._close(case, is_settled=restorer.restored_index <= case.restored_index)
         elif case.may_have_passed:
             case.came_again = case.may_have_passed = False
-            restorer.start_early(case.restored_index)
+            case.wants_early = self._is_leaving = True
             self._majority.on_rebuild(Trouble(case.trouble.at, ONCE_MORE))
         else:
             self._blame_snapshots(case.trouble)
@@ -104,27 +109,29 @@ class Recheck:
     def take(self, trouble: Trouble) -> bool:
         """Learn of a difference. Return True if the newest snapshot gets a try before it counts against the copy."""
         self.close_if_agreed()
-        case = self._case
-        if case is None:
+        if trouble.blame != "copy":
+            return False
+        if (case := self._case) is None:
             self._open(trouble)
-        elif trouble.blame != "copy":
-            if trouble.transient and self._restorer.is_early:
-                self._restorer.start_early(case.restored_index)  # the service may have been loading
         elif self._newest_may_help(case, trouble):
-            case.came_again = _is_alike(case.trouble, trouble)
+            case.wants_early, case.came_again = False, _is_alike(case.trouble, trouble)
             return True
-        elif trouble.at == case.trouble.at:
-            self._case = None
-        else:
-            self._close(case)
+        elif not case.came_again or trouble.at == case.trouble.at:
+            self._close(case, is_settled=self._restorer.newest_index < trouble.at == case.trouble.at)
+        elif not (case.may_have_passed or trouble.transient):
+            self._blame_snapshots(case.trouble)  # the early start had got past this other command
         return False
+
+    def prepare_start(self) -> None:
+        """Have the next start be an early one, until one has told something: the service may load, or be killed."""
+        if self._case is not None and self._case.wants_early:
+            self._restorer.start_early(self._case.restored_index)
 
     def _open(self, trouble: Trouble) -> None:
         is_of_the_moment = trouble.status >= 500 or trouble.status in _TRY_LATER
-        if trouble.blame == "copy" and not is_of_the_moment and trouble.at != self._last_opened_at:
+        if not is_of_the_moment and trouble.at != self._last_opened_at:
             self._case = _Case(trouble, self._restorer.restored_index, may_have_passed=trouble.transient)
             self._last_opened_at = trouble.at
-            self._restorer.start_early(self._case.restored_index)
 
     def _newest_may_help(self, case: _Case, trouble: Trouble) -> bool:
         """It can't if it is the early one, or would only skip the command."""
@@ -132,10 +139,10 @@ class Recheck:
         skips = restorer.newest_index >= trouble.at == case.trouble.at
         return restorer.is_early and restorer.newest_index > restorer.restored_index and not skips
 
-    def _close(self, case: _Case) -> None:
-        """Go on. A service that has started later than the outvoted one may have forgotten what that knew."""
+    def _close(self, case: _Case, *, is_settled: bool) -> None:
+        """Go on. A service that starts later than the outvoted one may have forgotten what that knew."""
         self._case = None
-        if self._restorer.restored_index > case.restored_index:
+        if not is_settled and self._restorer.newest_index > case.restored_index:
             self.warning = f"{case.trouble.command}: {case.trouble.why}"
             log.warning("this copy was outvoted, and has been restored since", what=self.warning)
 

@@ -191,6 +191,8 @@ class Recovery:
     async def _start_service(self) -> None:
         """Return once a service stands at a known index, and has had its time to load."""
         pause = limits.BACKOFF_SECONDS_MIN
+        if self.recheck is not None:
+            self.recheck.prepare_start()
         while not await self.starter.start():
             await asyncio.sleep(pause)
             pause = min(2 * pause, limits.BACKOFF_SECONDS_MAX)

@@ -183,11 +183,6 @@ class Restorer:
         """Of the snapshot that a rebuild would start from; 0 for none."""
         return next((snapshot.index for snapshot in self._store.held), 0)
 
-    @property
-    def is_early_next(self) -> bool:
-        """Whether `start_early` has been asked since the service was started."""
-        return self._early is not None
-
     def start_early(self, since: Index) -> None:
         """Have the next start be the oldest from index `since` on. Another version may have executed what is before."""
         starts = (0, 0), *((snapshot.slot, snapshot.index) for snapshot in self._store.held)
