@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from tests.replica.copies import Copy, Mesh, bodies
 from tests.replica.parts import Request, http, until
+from tests.storage.made import made
 
 from outlive import limits
 from outlive.replica import recheck
@@ -100,6 +101,17 @@ async def test_it_never_starts_earlier_than_it_had(copy: Copy) -> None:
 async def test_a_fault_of_the_moment_gets_the_quick_way_back(copy: Copy, status: int) -> None:
     await outvote(copy, trouble=OUTVOTED._replace(status=status))
     assert (copy.keeper.bodies(), warning(copy)) == (bodies(21, LAST), "")
+
+
+async def test_a_refusal_of_the_first_command_may_come_of_loading(copy: Copy) -> None:
+    await outvote(copy, trouble=OUTVOTED._replace(at=1, status=404, transient=True))
+    assert (copy.keeper.bodies(), warning(copy)) == (bodies(21, LAST), "")
+
+
+async def test_a_snapshot_that_closes_a_gap_comes_before_an_early_start(copy: Copy) -> None:
+    beyond = made(copy.store, 40)
+    copy.restorer.start_early(0)
+    assert await copy.restorer.newest() is beyond
 
 
 async def test_a_wrong_answer_of_another_kind_does_not_blame_the_snapshots(copy: Copy) -> None:

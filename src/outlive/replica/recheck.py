@@ -128,7 +128,8 @@ class Recheck:
             self._restorer.start_early(self._case.restored_index)
 
     def _open(self, trouble: Trouble) -> None:
-        is_of_the_moment = trouble.status >= 500 or trouble.status in _TRY_LATER
+        may_be_loading = trouble.transient and trouble.at == self._restorer.restored_index + 1
+        is_of_the_moment = trouble.status >= 500 or trouble.status in _TRY_LATER or may_be_loading
         if not is_of_the_moment and trouble.at != self._last_opened_at:
             self._case = _Case(trouble, self._restorer.restored_index, may_have_passed=trouble.transient)
             self._last_opened_at = trouble.at

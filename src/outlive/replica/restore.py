@@ -153,7 +153,8 @@ class Restorer:
         """Return the snapshot to begin with, verified; None if the log tells everything from the beginning."""
         self._restored, self.is_early = None, False
         early, self._early = self._early, None
-        if early is not None:
+        point = self._ordering.status().point  # a snapshot beyond it closes a gap in the log, and can't wait
+        if early is not None and all(one.slot <= point for one in self._store.held):
             snapshot = await asyncio.to_thread(self._store.newest_sound, early)
             if _slot_of(snapshot) == early >= self._first_slot:
                 self.is_early = True
