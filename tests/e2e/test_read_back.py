@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 import subprocess
 import sys
@@ -86,9 +87,14 @@ def test_two_restored_copies_do_not_outvote_the_right_one_in_silence(clusters: C
         notes = (client.write("/notes", b"one").status for _ in range(60))
         eventually(lambda: next(notes, 200) and "restore drill passed" in cluster.log(), 60, "a drill passes", 0.2)
         assert [client.write("/like", b"").body for _ in range(2)][-1] == b'{"likes": 2}'
-        for _ in range(31):
-            client.write("/notes", b"two")
-            cluster.settled()
+        likes = cluster.settled().replicas[0].applied
+        eventually(
+            lambda: client.write("/notes", b"two") and len(checkpointed(cluster, likes)) == 3,
+            60,
+            "all have a snapshot that lacks the likes",
+            0.1,
+        )
+        cluster.settled()
         for name in ("r2", "r3"):
             restore(cluster, name)
         assert client.write("/like", b"").body == b'{"likes": 1}'
@@ -97,6 +103,13 @@ def test_two_restored_copies_do_not_outvote_the_right_one_in_silence(clusters: C
     index = outlive(cluster, "deadletter", "list").splitlines()[1].split()[0]
     outlive(cluster, "deadletter", "drop", "--force", index)
     assert liked(cluster) == b'{"likes": 5}'
+
+
+def checkpointed(cluster: Cluster, since: int | None) -> set[str]:
+    """A checkpoint is skipped while the last is being written, so the number of writes does not tell."""
+    assert since is not None
+    taken = re.findall(r"^(r\d) .* checkpoint room=replica index=(\d+)", cluster.log(), re.MULTILINE)
+    return {name for name, index in taken if int(index) >= since}
 
 
 def restore(cluster: Cluster, name: str) -> None:
