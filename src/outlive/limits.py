@@ -458,6 +458,9 @@ SNAPSHOT_TELL_SECONDS = 1.0
 SNAPSHOT_HEARD_SECONDS = 5.0
 """A peer that told nothing for longer counts as away. A disputed command waits as long for a peer's answer."""
 
+RECHECK_SECONDS_MAX = 600.0
+"""For so long, no log is cut while an outvoted copy is down (see `recheck`)."""
+
 SNAPSHOT_REQUESTS_MAX = 4
 """Chunks asked of one peer and not yet answered."""
 

@@ -87,13 +87,7 @@ def test_two_restored_copies_do_not_outvote_the_right_one_in_silence(clusters: C
         notes = (client.write("/notes", b"one").status for _ in range(60))
         eventually(lambda: next(notes, 200) and "restore drill passed" in cluster.log(), 60, "a drill passes", 0.2)
         assert [client.write("/like", b"").body for _ in range(2)][-1] == b'{"likes": 2}'
-        likes = cluster.settled().replicas[0].applied
-        eventually(
-            lambda: client.write("/notes", b"two") and len(checkpointed(cluster, likes)) == 3,
-            60,
-            "all have a snapshot that lacks the likes",
-            0.1,
-        )
+        write_until_checkpoints(cluster, client, 3)
         cluster.settled()
         for name in ("r2", "r3"):
             restore(cluster, name)
@@ -105,9 +99,35 @@ def test_two_restored_copies_do_not_outvote_the_right_one_in_silence(clusters: C
     assert liked(cluster) == b'{"likes": 5}'
 
 
-def checkpointed(cluster: Cluster, since: int | None) -> set[str]:
+def test_the_right_copy_is_heard_though_its_sidecar_is_killed(clusters: Clusters, tmp_path: Path) -> None:
+    """Without drills, nothing but the recheck can find the loss."""
+    project, hold = tmp_path / "project", tmp_path / "hold"
+    project.mkdir()
+    (project / "outlive.toml").write_text('[snapshot]\ndriver = "http"\nentries = 30\ndrill = false\n')
+    waits = ["sh", "-c", f'while [ -e {hold} ]; do sleep 0.1; done; exec "$@"', "-", *NOTES]
+    cluster = clusters.start(waits, project=project)
+    with PersistentClient(cluster.urls()) as client:
+        assert client.write("/like", b"").body == b'{"likes": 1}'
+        write_until_checkpoints(cluster, client, 3)
+        for name in ("r2", "r3"):
+            restore(cluster, name)
+        hold.touch()
+        assert client.write("/like", b"").body == b'{"likes": 1}'
+        eventually(lambda: "POST /like): the body" in cluster.log(), 30, "r1 is outvoted")
+        write_until_checkpoints(cluster, client, 2)
+        cluster.kill("r1", "sidecar")
+    hold.unlink()
+    eventually(lambda: "the likely cause: state that the snapshot" in outlive(cluster, "status"), 60, "writes stop")
+
+
+def write_until_checkpoints(cluster: Cluster, client: PersistentClient, replicas: int) -> None:
+    since = int(client.write("/notes", b"two").headers["outlive-index"])
+    what = f"{replicas} replicas have a newer snapshot"
+    eventually(lambda: client.write("/notes", b"two") and len(checkpointed(cluster, since)) == replicas, 60, what, 0.1)
+
+
+def checkpointed(cluster: Cluster, since: int) -> set[str]:
     """A checkpoint is skipped while the last is being written, so the number of writes does not tell."""
-    assert since is not None
     taken = re.findall(r"^(r\d) .* checkpoint room=replica index=(\d+)", cluster.log(), re.MULTILINE)
     return {name for name, index in taken if int(index) >= since}
 
@@ -121,7 +141,7 @@ def restore(cluster: Cluster, name: str) -> None:
 
 def outlive(cluster: Cluster, *words: str) -> str:
     command = [sys.executable, "-m", "outlive", *words, "--data-dir", str(cluster.data_dir)]
-    return subprocess.run(command, capture_output=True, text=True, timeout=60).stdout
+    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stdout
 
 
 def test_a_version_that_mends_the_restore_starts_from_the_log(clusters: Clusters) -> None:

@@ -14,6 +14,7 @@ from tests.storage.made import made
 from outlive import limits
 from outlive.replica import recheck
 from outlive.replica.majority import Trouble
+from outlive.replica.recheck import Recheck
 from outlive.types import Outcome
 
 LAST = 26
@@ -132,13 +133,8 @@ async def test_a_refusal_has_to_come_back_after_the_newest_snapshot_has_agreed(
 
 
 async def test_a_service_that_stays_down_lets_go_of_the_log(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(recheck, "DOWN_SECONDS_MAX", 0.2)
-    copy.restorer.log_is_coming = lambda: True
-    for snapshot in copy.store.held:
-        copy.store.doubt(snapshot)
-    copy.ordering.trim(copy.ordering.base_at(10))
-    copy.majority.on_rebuild(OUTVOTED)
-    await until(copy.transfer.keeps_log)
+    monkeypatch.setattr(limits, "RECHECK_SECONDS_MAX", 0.2)
+    await outvote_and_stay_down(copy)
     await until(lambda: not copy.transfer.keeps_log())
     assert not copy.recovery.ready
 
@@ -186,24 +182,74 @@ async def test_peers_keep_their_logs_while_the_case_is_open(copy: Copy, tmp_path
 
     def asks_the_peer(life: int, name: int) -> bool:
         copy.transfer.announce()
-        seen.append(peer.transfer.live()[copy.me])
+        seen.append(peer.transfer.is_log_wanted())
         return False
 
     await outvote(copy, asks_the_peer)
-    assert seen[-1] == 0
-    await until(lambda: peer.transfer.live() == {copy.me: 20})
+    assert seen[-1]
+    await until(lambda: not peer.transfer.is_log_wanted())
     await peer.close()
+
+
+async def test_peers_keep_their_logs_for_a_while_after_its_sidecar_has_ended(
+    copy: Copy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 0.05)
+    peer = Copy(2, tmp_path / "peer", copy.mesh)
+    peer.run_transfer()
+    await outvote_and_stay_down(copy)
+    await until(peer.transfer.is_log_wanted)
+    copy.mesh.bend = lambda sender, receiver, payload: None
+    await until(lambda: not peer.transfer.live())
+    assert peer.transfer.is_log_wanted()
+    monkeypatch.setattr(limits, "RECHECK_SECONDS_MAX", 0.05)
+    assert not peer.transfer.is_log_wanted()
+    await peer.close()
+
+
+async def outvote_and_stay_down(copy: Copy) -> None:
+    copy.restorer.log_is_coming = lambda: True
+    copy.majority.on_rebuild(OUTVOTED)
+    await until(copy.transfer.keeps_log)
+
+
+async def test_the_next_sidecar_finds_the_case_but_not_for_ever(copy: Copy) -> None:
+    await outvote_and_stay_down(copy)
+    later = [Recheck(copy.restorer, copy.majority) for _ in range(recheck.STARTS_MAX + 2)]
+    assert [one.needs_log() for one in later] == [True] * recheck.STARTS_MAX + [False, False]
+    assert later[-2].warning == "command 26 (POST /items): the body"
+
+
+async def test_the_next_sidecar_finds_no_case_that_was_closed(copy: Copy) -> None:
+    await outvote(copy)
+    assert not Recheck(copy.restorer, copy.majority).needs_log()
+
+
+async def test_another_version_only_warns_of_the_case(copy: Copy) -> None:
+    await outvote_and_stay_down(copy)
+    copy.restorer.version = "another"
+    later = Recheck(copy.restorer, copy.majority)
+    assert (later.needs_log(), later.warning) == (False, "command 26 (POST /items): the body")
+
+
+async def test_an_early_start_waits_for_a_log_that_is_coming(copy: Copy) -> None:
+    """After a kill, the disk does not know that the last slots are chosen."""
+    made(copy.store, LAST + 1)
+    copy.restorer.log_is_coming = lambda: copy.ordering.status().point <= LAST
+    copy.restorer.start_early(0)
+    asyncio.get_running_loop().call_soon(copy.deliver, LAST + 1)
+    assert await copy.restorer.newest() is None
 
 
 async def test_a_copy_that_never_gets_to_the_command_lets_go_of_the_log(copy: Copy) -> None:
     kept: list[bool] = []
 
     def is_rebuilt_at_once(life: int, name: int) -> bool:
-        if life <= recheck.REPLAYS_MAX + 1 and len(kept) < life:
+        if life <= recheck.STARTS_MAX + 1 and len(kept) < life:
             kept.append(copy.transfer.keeps_log())
             copy.majority.on_rebuild(Trouble(1, "a command is set aside"))
         copy.restorer.reset_counts()
         return False
 
     await outvote(copy, is_rebuilt_at_once)
-    assert kept == [True] * recheck.REPLAYS_MAX + [False]
+    assert kept == [True] * recheck.STARTS_MAX + [False]

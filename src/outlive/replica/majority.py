@@ -158,6 +158,7 @@ class Majority:
         self._began_ms = now_ms()
         self.digest_of = AnswerDigest(options.noise, options.places)
         self.ahead = LogAhead(ordering)
+        self.directory = directory
         directory.mkdir(exist_ok=True)
         ledger = KeptLedger(directory / _LEDGER, self.digest_of.kind, first_life=options.first_life)
         self.recalled = Recalled(directory, ledger.last)

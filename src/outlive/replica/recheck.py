@@ -15,17 +15,20 @@ A refusal of what the others accepted has to come from one more early start, aft
 lock that was released between two starts would stop all writes.
 
 While a case is open, no replica cuts its log, and this one takes no shortcut by a snapshot (`Transfer.keeps_log`).
+The case is kept in a file, and the next sidecar begins it anew: the service that knew better is gone by then.
 A status that says "try again later" opens none. It is an accident as a rule, and may pass between two starts.
 """
 
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
+from typing import Literal
 
+import msgspec
 import structlog
 
 from outlive import limits
+from outlive.durable import replace_file
 from outlive.replica.letters import MISSING_STATE
 from outlive.replica.majority import Majority, Trouble
 from outlive.replica.restore import Restorer
@@ -33,28 +36,35 @@ from outlive.types import Index
 
 log = structlog.get_logger(room="replica")
 
+FILE_NAME = "recheck"
 NEWEST_IS_NEXT = "that was from an early start, so the newest snapshot is tried"
-REPLAYS_MAX = 12
+STARTS_MAX = 12
 """Enough for a service that loads for minutes. One that never gets to the command must not keep all logs for ever."""
-DOWN_SECONDS_MAX = 600.0
-"""Nor must one that does not come up."""
 ONCE_MORE = "its refusal may have passed by itself, so the early start is tried once more"
 _TRY_LATER = (408, 423, 425, 429)
 
+Stage = Literal["early", "came again", "went astray", "leaving"]
+"""
+    early          the next start is the early one, or the present one is
+    came again     that has gone wrong at the same command, and in a like way; the newest snapshot is tried
+    went astray    it has gone wrong otherwise; the newest is tried, but can prove nothing
+    leaving        the newest has agreed, and its service is about to make room for one more early start
+"""
 
-@dataclass
-class _Case:
+
+class _Case(msgspec.Struct):
     """The difference that is being rechecked."""
 
     trouble: Trouble
     restored_index: Index
     """Of the snapshot that the outvoted service had started from; 0 for none."""
-    wants_early: bool = True
-    came_again: bool = False
-    """The early start has gone wrong at the same command, and in a like way."""
-    may_have_passed: bool = False
+    version: str
+    """Of that service."""
+    may_have_passed: bool
     """It was a refusal, and no start from the newest snapshot has agreed yet."""
-    replays: int = 0
+    stage: Stage = "early"
+    starts: int = 0
+    """Of the service and of the sidecar, since the case was opened."""
 
 
 class Recheck:
@@ -65,26 +75,23 @@ class Recheck:
         """The last difference that may have come of the snapshots, though nothing could show it."""
         self._restorer = restorer
         self._majority = majority
+        self._file = majority.directory / FILE_NAME
         self._case: _Case | None = None
         self._last_opened_at: Index = 0
         """A command gets one case. Otherwise `Rebuilds` might never see it differ twice."""
-        self._is_leaving = False
-        """The service has agreed, and is about to make room for one more early start."""
         self._loop = asyncio.get_running_loop()
         self._up_at = self._loop.time()
         """When the service was last seen to replay or serve."""
+        self._reopen()
 
     def needs_log(self) -> bool:
         """Say whether a case is open, and may yet come to a result."""
-        return self._case is not None and self._loop.time() - self._up_at < DOWN_SECONDS_MAX
+        return self._case is not None and self._loop.time() - self._up_at < limits.RECHECK_SECONDS_MAX
 
     async def watch(self) -> None:
         """Close the case once this replay has given the agreed answer; ends by being cancelled."""
-        self._is_leaving = False
-        if (case := self._case) is not None:
-            case.replays += 1
-            if case.replays > REPLAYS_MAX:
-                self._close(case, is_settled=False)
+        if self._case is not None:
+            self._count_start(self._case)
         while True:
             self._up_at = self._loop.time()
             await asyncio.sleep(limits.SWEEP_SECONDS)
@@ -93,16 +100,15 @@ class Recheck:
     def close_if_agreed(self) -> None:
         """Draw the conclusion, if the service has got past the command."""
         case, restorer = self._case, self._restorer
-        if case is None or self._majority.agreement.confirmed < case.trouble.at or self._is_leaving:
+        if case is None or self._majority.agreement.confirmed < case.trouble.at or case.stage == "leaving":
             return
-        if case.trouble.at in self._majority.agreement.excuses:
-            self._case = None
-        elif not (case.came_again and restorer.has_restored_own() and restorer.restored_index < case.trouble.at):
+        if (at := case.trouble.at) in self._majority.agreement.excuses:
+            self._keep(None)
+        elif case.stage != "came again" or not restorer.has_restored_own() or restorer.restored_index >= at:
             self._close(case, is_settled=restorer.restored_index <= case.restored_index)
         elif case.may_have_passed:
-            case.came_again = case.may_have_passed = False
-            case.wants_early = self._is_leaving = True
-            self._majority.on_rebuild(Trouble(case.trouble.at, ONCE_MORE))
+            case.stage, case.may_have_passed = "leaving", False
+            self._majority.on_rebuild(Trouble(at, ONCE_MORE))
         else:
             self._blame_snapshots(case.trouble)
 
@@ -114,9 +120,9 @@ class Recheck:
         if (case := self._case) is None:
             self._open(trouble)
         elif self._newest_may_help(case, trouble):
-            case.wants_early, case.came_again = False, _is_alike(case.trouble, trouble)
+            case.stage = "came again" if _is_alike(case.trouble, trouble) else "went astray"
             return True
-        elif not case.came_again or trouble.at == case.trouble.at:
+        elif case.stage != "came again" or trouble.at == case.trouble.at:
             self._close(case, is_settled=self._restorer.newest_index < trouble.at == case.trouble.at)
         elif not (case.may_have_passed or trouble.transient):
             self._blame_snapshots(case.trouble)  # the early start had got past this other command
@@ -124,15 +130,49 @@ class Recheck:
 
     def prepare_start(self) -> None:
         """Have the next start be an early one, until one has told something: the service may load, or be killed."""
-        if self._case is not None and self._case.wants_early:
+        if self._case is not None and self._case.stage in ("early", "leaving"):
+            self._case.stage = "early"
             self._restorer.start_early(self._case.restored_index)
 
     def _open(self, trouble: Trouble) -> None:
         may_be_loading = trouble.transient and trouble.at == self._restorer.restored_index + 1
         is_of_the_moment = trouble.status >= 500 or trouble.status in _TRY_LATER or may_be_loading
         if not is_of_the_moment and trouble.at != self._last_opened_at:
-            self._case = _Case(trouble, self._restorer.restored_index, may_have_passed=trouble.transient)
-            self._last_opened_at = trouble.at
+            self._keep(_Case(trouble, self._restorer.restored_index, self._restorer.version, trouble.transient))
+
+    def _reopen(self) -> None:
+        """Take up the last sidecar's case. Another version of the service can't tell what that one would answer."""
+        try:
+            case = msgspec.msgpack.decode(self._file.read_bytes(), type=_Case)
+        except FileNotFoundError:
+            return
+        except (OSError, msgspec.MsgspecError) as error:
+            log.warning("can't be read", file=str(self._file), why=str(error))
+            return
+        case.stage, case.may_have_passed = "early", case.trouble.transient
+        if case.version == self._restorer.version:
+            self._count_start(case)
+        else:
+            self._close(case, is_settled=False)
+
+    def _count_start(self, case: _Case) -> None:
+        case.starts += 1
+        if case.starts > STARTS_MAX:
+            self._close(case, is_settled=False)
+        else:
+            self._keep(case)
+
+    def _keep(self, case: _Case | None) -> None:
+        """Have this be the open case, also for the next sidecar."""
+        self._case = case
+        try:
+            if case is None:
+                self._file.unlink(missing_ok=True)
+            else:
+                self._last_opened_at = case.trouble.at
+                replace_file(self._file, msgspec.msgpack.encode(case))
+        except OSError as error:  # a full disk is no reason to give the case up
+            log.warning("can't be kept", file=str(self._file), why=error.strerror)
 
     def _newest_may_help(self, case: _Case, trouble: Trouble) -> bool:
         """It can't if it is the early one, or would only skip the command."""
@@ -142,16 +182,16 @@ class Recheck:
 
     def _close(self, case: _Case, *, is_settled: bool) -> None:
         """Go on. A service that starts later than the outvoted one may have forgotten what that knew."""
-        self._case = None
+        self._keep(None)
         if not is_settled and self._restorer.newest_index > case.restored_index:
             self.warning = f"{case.trouble.command}: {case.trouble.why}"
             log.warning("this copy was outvoted, and has been restored since", what=self.warning)
 
     def _blame_snapshots(self, trouble: Trouble) -> None:
         """Refuse writes: each further one may overwrite something. After the drop all copies start early."""
-        self._case = None
         log.error("a snapshot leaves state out, and most copies have answered without it", index=trouble.at)
         self._restorer.on_state_missing(trouble.name)
+        self._keep(None)  # only now, or a kill in between would leave no trace
         self._majority.disown_majority(trouble, f"{trouble.why}; the likely cause: {MISSING_STATE}")
 
 

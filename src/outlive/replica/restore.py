@@ -153,6 +153,7 @@ class Restorer:
         """Return the snapshot to begin with, verified; None if the log tells everything from the beginning."""
         self._restored, self.is_early = None, False
         early, self._early = self._early, None
+        await self._wait_for_log()
         point = self._ordering.status().point  # a snapshot beyond it closes a gap in the log, and can't wait
         if early is not None and all(one.slot <= point for one in self._store.held):
             snapshot = await asyncio.to_thread(self._store.newest_sound, early)
@@ -160,8 +161,7 @@ class Restorer:
                 self.is_early = True
                 return snapshot
         while True:
-            while self.log_is_coming():
-                await asyncio.sleep(limits.SWEEP_SECONDS)
+            await self._wait_for_log()
             snapshot = await asyncio.to_thread(self._store.newest_sound)
             if _slot_of(snapshot) >= self._first_slot:
                 break
@@ -173,6 +173,10 @@ class Restorer:
             facts = snapshot.manifest.facts
             self._ordering.install(facts.base, facts.membership)
         return snapshot
+
+    async def _wait_for_log(self) -> None:
+        while self.log_is_coming():
+            await asyncio.sleep(limits.SWEEP_SECONDS)
 
     @property
     def _first_slot(self) -> Slot:

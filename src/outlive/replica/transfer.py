@@ -185,11 +185,13 @@ class Transfer:
         return same_members and not self._beats_replay(held[0].index, held[0].size, order.last_index)
 
     def live(self) -> dict[ReplicaId, Slot]:
-        """Return the slot of the newest snapshot of every peer that was heard lately; 0 where it has none.
+        """Return the slot of the newest snapshot of every peer that was heard lately; 0 where it has none."""
+        return {peer: offer.slot for peer, offer in self._offers().items()}
 
-        So far the log may be cut. That is why it is 0, too, for a peer that wants the log kept.
-        """
-        return {peer: 0 if offer.keeps_log else offer.slot for peer, offer in self._offers().items()}
+    def is_log_wanted(self) -> bool:
+        """Say whether any replica `keeps_log`. One that has fallen silent counts for a while: it may be restarting."""
+        since = self._loop.time() - limits.RECHECK_SECONDS_MAX
+        return self.keeps_log() or any(heard.offer.keeps_log and heard.at > since for heard in self._heard.values())
 
     def behind(self, index: Index) -> list[ReplicaId]:
         """Return the peers that were heard lately, and are not as far as `index`."""

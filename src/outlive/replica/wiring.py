@@ -181,7 +181,7 @@ class Copy:
                 parted.last, f"their state at {parted.where} ({parted.cause})", parted.equal_until
             )
         trimmer = Trimmer(ordering, store, lambda: applier.point, transfer.live)
-        trimmer.keeps_log = lambda: transfer.keeps_log() or bool(read_back and read_back.misread.found)
+        trimmer.keeps_log = lambda: transfer.is_log_wanted() or bool(read_back and read_back.misread.found)
         return trimmer
 
     @property
