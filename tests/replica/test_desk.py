@@ -364,8 +364,15 @@ async def test_nobody_waits_for_a_copy_that_has_given_up(copy: Copy) -> None:
     plain = copy.submit(b"one", seconds=600)
     await until(lambda: copy.applier.applied == 1)
     copy.ready = False
-    copy.majority.has_given_up = True
+    copy.majority.rebuilds_failed = True
     assert code(await answer(plain)) == "outcome_unknown"
+
+
+async def test_an_outcome_that_waits_for_a_majority_is_not_called_unknown(copy: Copy) -> None:
+    never_agreed(copy)
+    copy.submit()
+    await until(lambda: copy.applier.applied == 1)
+    assert copy.desk.outcome(copy.proposed()[0].request_id) == Reply(NOT_READY, 0)
 
 
 def never_agreed(copy: Copy) -> None:

@@ -10,32 +10,32 @@ from tests.replica.alone import Copy
 from tests.replica.parts import Request, http, raw, until
 from tests.replica.three import ONE, Three
 
-from outlive.replica.last_call import FILE_NAME, Call, LastCall
+from outlive.replica.last_call import FILE_NAME, LastCall, SentCommand
 from outlive.replica.starter import StateMode
 
 
-def left_in(directory: Path) -> Call:
+def left_in(directory: Path) -> SentCommand:
     return LastCall(directory, is_kept=True).call
 
 
 async def test_only_a_restarted_sidecar_keeps_the_call_and_only_until_it_is_answered(tmp_path: Path) -> None:
     three = Three(tmp_path, 1)
     three.views[ONE].before_sending(1)
-    assert left_in(tmp_path / "r1") == Call()
+    assert left_in(tmp_path / "r1") == SentCommand()
     three.start(ONE, first_life=False).before_sending(1)
-    assert left_in(tmp_path / "r1") == Call(1)
+    assert left_in(tmp_path / "r1") == SentCommand(1)
     three.views[ONE].rulings.failed(1, "ended")
     three.views[ONE].before_sending(1)
-    assert left_in(tmp_path / "r1") == Call(1, on_trial=True)
+    assert left_in(tmp_path / "r1") == SentCommand(1, on_trial=True)
     three.answer(ONE, 1)
-    assert left_in(tmp_path / "r1") == Call()
+    assert left_in(tmp_path / "r1") == SentCommand()
 
 
 async def test_a_trial_that_an_orderly_stop_cuts_short_has_not_failed(tmp_path: Path) -> None:
     view = Three(tmp_path, 1).views[ONE]
-    view.last_call.write(Call(1, on_trial=True))
+    view.last_call.write(SentCommand(1, on_trial=True))
     view.close()
-    assert left_in(tmp_path / "r1") == Call(1)
+    assert left_in(tmp_path / "r1") == SentCommand(1)
 
 
 async def test_such_commands_go_to_the_service_alone_until_the_copy_is_ready() -> None:
@@ -62,7 +62,7 @@ async def test_such_commands_go_to_the_service_alone_until_the_copy_is_ready() -
 async def test_the_call_of_the_last_life_is_tried_or_reported(mode: StateMode, on_trial: bool) -> None:
     copy = Copy(mode)
     copy.tiny.answer = raw(http(b'{"index": 0}'))
-    copy.majority.last_call.write(Call(1, on_trial))
+    copy.majority.last_call.write(SentCommand(1, on_trial))
     copy.deliver(1)
     copy.run()
     await until(lambda: copy.majority.rulings.is_suspect(1))
@@ -73,4 +73,4 @@ async def test_the_call_of_the_last_life_is_tried_or_reported(mode: StateMode, o
 
 def test_a_file_that_was_cut_short_names_no_call(tmp_path: Path) -> None:
     (tmp_path / FILE_NAME).touch()
-    assert left_in(tmp_path) == Call()
+    assert left_in(tmp_path) == SentCommand()

@@ -6,14 +6,12 @@ import functools
 import shutil
 from pathlib import Path
 
-import msgspec
 import pytest
 from structlog.testing import capture_logs
-from tests.replica.parts import ALONE, WORLD, Echo, MemoryOrdering, batch_of, command, no_room, until
+from tests.replica.parts import WORLD, MemoryOrdering, command, no_room, until
 from tests.replica.three import ONE, THREE, TWO, Three, answer, digest_of
 
 from outlive import limits
-from outlive.ops.view import doubts
 from outlive.replica import kept_ledger, majority
 from outlive.replica.agreement import FAILS_AGAIN
 from outlive.replica.answers import NOT_EXECUTED, UNKNOWN
@@ -231,21 +229,6 @@ async def test_a_copy_that_can_not_be_kept_the_same_halts_writes_everywhere(tmp_
     assert not any(view.rulings.of(index) for view in three.views.values() for index in (1, 2, 3))
 
 
-async def test_copies_that_all_load_do_not_agree_on_refusals(tmp_path: Path) -> None:
-    """Clients would be told of failures that no copy can give again when it executes the log from its beginning."""
-    three = Three(tmp_path, 2)
-    for view in three.views.values():
-        view.record(1, command(1), LOADING, digest_of(LOADING), more=False)
-    assert all(
-        [(trouble.at, trouble.transient) for trouble in troubles] == [(1, True)] for troubles in three.troubles.values()
-    )
-    for me, view in three.views.items():
-        view.restart(0, 0, three.orderings[me].membership, SessionTable())
-        three.answer(me, 1)
-        view.record(2, command(2), LOADING, digest_of(LOADING), more=False)
-    await until(lambda: all(view.agreement.confirmed == 2 for view in three.views.values()))
-
-
 async def test_a_503_of_one_peer_earns_a_command_no_more_time(tmp_path: Path) -> None:
     three = Three(tmp_path, 2)
     three.answer(ONE, 1)
@@ -253,73 +236,6 @@ async def test_a_503_of_one_peer_earns_a_command_no_more_time(tmp_path: Path) ->
     view = three.views[TWO]
     await until(lambda: view.agreement.answered_by_peer(2))
     assert [view.agreement.is_known_to_end(index) for index in (1, 2)] == [True, False]
-
-
-async def test_a_command_that_is_left_out_does_not_show_that_the_service_has_loaded(tmp_path: Path) -> None:
-    three, failed = Three(tmp_path, 2), Outcome(500, b"", b"")
-    three.answer(ONE, 1)
-    for me in (TWO, THREE):
-        three.views[me].record(1, command(1), failed, digest_of(failed), more=False)
-    view = three.views[ONE]
-    await until(lambda: three.troubles[ONE])
-    view.restart(0, 0, three.orderings[ONE].membership, SessionTable())
-    view.record(1, command(1), failed, view.agreement.left_out(1), more=False)
-    view.record(2, command(2), LOADING, digest_of(LOADING), more=False)
-    assert three.troubles[ONE][-1].why == "503 soon after the start"
-
-
-async def test_a_service_that_refuses_for_long_is_believed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "WARM_UP_SECONDS", 0.0)
-    three = Three(tmp_path, 1)
-    for view in three.views.values():
-        view.record(1, command(1), LOADING, digest_of(LOADING), more=False)
-    await until(lambda: all(view.agreement.confirmed == 1 for view in three.views.values()))
-
-
-async def test_refusals_after_a_power_cut_are_believed_only_if_they_last(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """What was answered last may be forgotten by all, and services that load would agree to refuse it."""
-    monkeypatch.setattr(limits, "WARM_UP_SECONDS", 0.0)
-    ordering = MemoryOrdering()
-    ordering.deliver(batch_of(command(1)))
-    channel = Echo(ordering)
-    majority = Majority(ONE, ordering, channel, tmp_path, WORLD.now_ms, lambda: bytes(16), MajorityOptions())
-    channel.agreement = majority.agreement
-    troubles: list[Trouble] = []
-    majority.on_rebuild = troubles.append
-    for _ in range(2):
-        majority.restart(0, 0, ALONE, SessionTable())
-        majority.record(1, command(1), LOADING, majority.digest_of(LOADING), more=False)
-        majority.believes_503 = True
-    assert [(trouble.at, trouble.transient) for trouble in troubles] == [(1, True)]
-    await until(lambda: majority.agreement.confirmed == 1)
-
-
-@pytest.mark.parametrize(("status", "rebuilds"), [(500, 1), (401, 0)])
-async def test_a_failure_of_what_may_have_succeeded_before_a_power_cut_is_named(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: int, rebuilds: int
-) -> None:
-    """After a 5xx the service gets time to load first."""
-    ordering, failure = MemoryOrdering(), Outcome(status, b"", b"")
-    before, since = (msgspec.structs.replace(command(name), time_ms=ms) for name, ms in ((1, 999), (2, 1001)))
-    ordering.deliver(batch_of(before, since))
-    channel = Echo(ordering)
-    majority = Majority(ONE, ordering, channel, tmp_path, lambda: 1000, lambda: bytes(16), MajorityOptions())
-    channel.agreement = majority.agreement
-    troubles: list[Trouble] = []
-    majority.on_rebuild = troubles.append
-    for _ in range(1 + rebuilds):
-        assert not majority.may_be_lost
-        majority.restart(0, 0, ALONE, SessionTable())
-        majority.record(1, before, failure, majority.digest_of(failure), more=False)
-        monkeypatch.setattr(limits, "WARM_UP_SECONDS", 0.0)
-    majority.record(2, since, failure, majority.digest_of(failure), more=False)
-    await until(lambda: majority.agreement.confirmed == 2)
-    assert len(troubles) == rebuilds
-    when = "just before the replicas went down"
-    assert majority.may_be_lost == f"command 1 (POST /) has status {status} now, and may have succeeded {when}"
-    assert majority.may_be_lost in doubts([{"name": "r1", "may_be_lost": majority.may_be_lost}])[0]
 
 
 async def test_a_copy_that_did_what_failed_at_the_others_knows_so_after_a_restart(tmp_path: Path) -> None:

@@ -94,9 +94,9 @@ async def test_clients_wait_again_for_a_copy_that_has_healed(three: Three, rebui
     """Its letter stays until an operator drops it."""
     for now in (0, 1):
         rebuilds.judge(differs(4), now)
-    assert three.views[THREE].has_given_up
+    assert three.views[THREE].rebuilds_failed
     rebuilds.reset()
-    assert not three.views[THREE].has_given_up
+    assert not three.views[THREE].rebuilds_failed
 
 
 async def test_a_copy_that_differs_elsewhere_each_time_is_given_up_too(three: Three, rebuilds: Rebuilds) -> None:

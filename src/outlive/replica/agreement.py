@@ -36,7 +36,6 @@ repeated or late. What a copy answered after a wrong answer rests on that, and d
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Callable
 
 import structlog
@@ -54,6 +53,7 @@ from outlive.replica.answers import (
     count_until_set_aside,
     excused,
     first_unheard_error,
+    largest_side,
     matching_count,
     may_have_failed,
     may_have_other_majority,
@@ -195,13 +195,13 @@ class Agreement:
             if self.in_contract_state:
                 self._ledger.keep(self.agreed)
             self._flush_soon(more=more)
-        elif not count_until_set_aside(digest, kept, matching_count(digest, kept)) or self._has_to_retry(index, digest):
+        elif not count_until_set_aside(digest, kept, matching_count(digest, kept)) or self._use_up_retry(index, digest):
             self._found_wrong(WrongAnswer(index, digest, kept))
         else:
             self._note_answer(index, digest, kept)
 
-    def _has_to_retry(self, index: Index, digest: bytes) -> bool:
-        """Say whether this is the first 5xx here at a command whose answer most copies have forgotten.
+    def _use_up_retry(self, index: Index, digest: bytes) -> bool:
+        """Count a 5xx at a command whose answer most copies have forgotten. Return True if it is the first one here.
 
         They have stored its index, and would remember a failure that they had heard of. So it may be this copy's alone,
         and this copy is rebuilt once. A second 5xx is believed.
@@ -467,10 +467,12 @@ class Agreement:
             told = {voter: without_fields(digests) for voter, digests in told.items()}
         answers = [digests for digests in told.values() if digests]
         digests = told_by_majority(answers, electorate.majority) if len(answers) >= electorate.majority else b""
-        if not digests and len(answers) > 1 and self._is_split(first, told, electorate.majority):
-            self.on_split(first)
+        if not digests and len(answers) > 1 and (alike := largest_side(answers)):
+            self._report_if_split(first, told, missing=electorate.majority - alike)
         if digests and voters_changed and self._may_contradict(first, digests):
-            if not self._is_new_dispute(first):  # as a rule, a voter's answer is just on its way
+            if (
+                self._time_dispute(first) >= limits.SNAPSHOT_HEARD_SECONDS
+            ):  # as a rule, a voter's answer is just on its way
                 self.on_split(first)
             return b""
         return digests
@@ -510,21 +512,18 @@ class Agreement:
             return self._ledger.run(first, min(last, self._may_tell))
         return self._peers[voter].digests(first, last) if voter in self._peers else b""
 
-    def _is_split(self, index: Index, told: dict[ReplicaId, bytes], majority: int) -> bool:
-        """Say whether no answer can reach a majority any more, unless by one who is away, or whose service is."""
-        counts = Counter(digests[:DIGEST_BYTES] for digests in told.values() if digests)
-        joining = counts.pop(UNKNOWN, 0)
-        if len(counts) < 2:
-            return False
-        waits = self._is_new_dispute(index)
+    def _report_if_split(self, index: Index, told: dict[ReplicaId, bytes], *, missing: int) -> None:
+        """Call `on_split` if the `missing` answers can come only from one who is away, or whose service is."""
+        waits = self._time_dispute(index) < limits.SNAPSHOT_HEARD_SECONDS
         silent = [voter for voter, digests in told.items() if waits and not digests and self._peers.is_here(voter)]
-        due = sum(self.reported(index).get(voter) != b"" for voter in silent)
-        return max(counts.values()) + joining + due < majority
+        if sum(self.reported(index).get(voter) != b"" for voter in silent) < missing:
+            self.on_split(index)
 
-    def _is_new_dispute(self, index: Index) -> bool:
+    def _time_dispute(self, index: Index) -> float:
+        """Start the clock for a command with several answers, unless it runs already. Return its seconds."""
         if self._disputed != index:
             self._disputed, self._disputed_at = index, self._loop.time()
-        return self._loop.time() - self._disputed_at < limits.SNAPSHOT_HEARD_SECONDS
+        return self._loop.time() - self._disputed_at
 
     def _adopt(self, digests: bytes) -> None:
         """Take the digests that follow as agreed, and hold all copies to them."""
@@ -557,7 +556,7 @@ class Agreement:
         count = count_until_set_aside(own, agreed, matching_count(own, agreed))
         if self.in_contract_state and UNKNOWN in agreed:
             given = Ledger(first, own)
-            return next((at for at in range(count) if self._has_to_retry(first + at, given.get(first + at))), count)
+            return next((at for at in range(count) if self._use_up_retry(first + at, given.get(first + at))), count)
         return count
 
     def _found_wrong(self, difference: WrongAnswer) -> None:

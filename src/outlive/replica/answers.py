@@ -27,7 +27,7 @@ UNKNOWN says that there is no answer to hold a copy to. It matches every digest,
     to an earlier sidecar                                                (`Agreement._join`); it is wrong if the command
                                                                          is set aside (`count_until_set_aside`)
     the same, at most copies                   `told_by_majority`        a copy that fails there is rebuilt once
-                                                                         (`Agreement._has_to_retry`)
+                                                                         (`Agreement._use_up_retry`)
     a retrial from before this copy's log      `Majority.heed`           `Agreement._join` again
     a success that an operator gave up         `excused`                 all copies answer anew (`retrials`)
     an index outside the ledger                `Ledger.get`              a copy that has executed it uncompared is
@@ -290,6 +290,13 @@ def _agree(one: bytes, other: bytes) -> bool:
     if _ONLY_STATUS in (one[_STATUS_BYTES:], other[_STATUS_BYTES:]):
         return one[:_STATUS_BYTES] == other[:_STATUS_BYTES]
     return _NO_FIELDS in (one[2:8], other[2:8]) and one[:2] + one[8:] == other[:2] + other[8:]
+
+
+def largest_side(answers: list[bytes]) -> int:
+    """Return how many copies gave the most frequent first answer, or may go with it; 0 unless two answers differ."""
+    counts = Counter(digests[:DIGEST_BYTES] for digests in answers)
+    joining = counts.pop(UNKNOWN, 0)
+    return max(counts.values()) + joining if len(counts) > 1 else 0
 
 
 def told_by_majority(told: Collection[bytes], majority: int) -> bytes:

@@ -246,6 +246,7 @@ class Applier:
         """Apply what there is, as far as the service may have it.
 
         it waits for       since                                  until
+        `ahead.known`      the command is delivered               the notes in the log are read that far
         `holds`            a `contract` read, a last checkpoint   the read is answered; the next start
         `until`            the inquest has the service rest       the inquest goes on
         `_quiet`           a checkpoint is due                    `resume`

@@ -1,4 +1,4 @@
-"""The replica: takes calls from the front door, has them ordered, and answers them when they were applied here and a
+"""The desk takes calls from the front door, has them ordered, and answers them when they were applied here and a
 majority of the copies answered alike.
 
 A call that changes state becomes a `Command` and waits, by request id, until the delivery loop has applied it,
@@ -299,9 +299,10 @@ class AnswerDesk:
         """Return what came of an earlier request, if this copy has executed it and still knows.
 
         A copy that is not ready refuses to say that it does not know: it may not have come that far in its replay.
+        It refuses, too, while its answer waits for a majority.
         """
         session = self._applier.sessions.find(request_id)
-        if session is None or session.index > self._agreement.may_leave:
+        if session is None:
             return None if self._readiness.ready else Reply(NOT_READY, 0)
         if not self._majority.may_answer(session.index):
             return Reply(NOT_READY, 0)
@@ -492,7 +493,7 @@ class AnswerDesk:
         is_away = now - self._served_at > limits.UNPROPOSED_SECONDS_MAX
         for request_id, waiter in list(self._waiters.items()):
             # A client with a key gets the answer at once from another replica. Others wait while a rebuild may help.
-            elsewhere = is_away and waiter.taken and (waiter.fingerprint or self._majority.has_given_up)
+            elsewhere = is_away and waiter.taken and (waiter.fingerprint or self._majority.rebuilds_failed)
             waited_long = not waiter.taken and now - waiter.born_at > limits.UNPROPOSED_SECONDS_MAX
             if refusal := self._refusal_if_set_aside(waiter):
                 self._forget(request_id, waiter)

@@ -29,7 +29,7 @@ log = structlog.get_logger(room="replica")
 FILE_NAME = "last-call"
 
 
-class Call(msgspec.Struct, frozen=True):
+class SentCommand(msgspec.Struct, frozen=True):
     """A command that was sent and is not answered; `index` is 0 if there is none."""
 
     index: Index = 0
@@ -43,11 +43,11 @@ class LastCall:
         self.is_kept = is_kept
         self._file = directory / FILE_NAME
         try:
-            self.call = msgspec.json.decode(self._file.read_bytes(), type=Call)
+            self.call = msgspec.json.decode(self._file.read_bytes(), type=SentCommand)
         except (FileNotFoundError, msgspec.MsgspecError):  # a kill may leave it empty
-            self.call = Call()
+            self.call = SentCommand()
 
-    def write(self, call: Call) -> None:
+    def write(self, call: SentCommand) -> None:
         """Have the next sidecar find this call."""
         self.call = call
         try:

@@ -3,11 +3,13 @@
 `notes` reads the log ahead, `agreement` compares answers, `rulings` set aside what can't be executed. Here they are
 connected: for the applier, which executes, for whoever waits until something may leave, and for the recovery, which
 rebuilds a copy that differs.
+
+It also sees to what a copy must know after a crash: its `last_call`, and for a `contract` service `recalled` and the
+`wrong_mark`. Each of them is written between a command and its answer, which only this part sees.
 """
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import re
 from collections import deque
@@ -24,7 +26,6 @@ from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement
 from outlive.replica.answers import (
     NOT_EXECUTED,
-    SAID_503,
     UNKNOWN,
     AnswerDigest,
     WrongAnswer,
@@ -37,8 +38,9 @@ from outlive.replica.answers import (
 from outlive.replica.histories import Histories
 from outlive.replica.kept_ledger import KeptLedger, cut_file
 from outlive.replica.last_call import FILE_NAME as LAST_CALL
-from outlive.replica.last_call import Call, LastCall
+from outlive.replica.last_call import LastCall, SentCommand
 from outlive.replica.letters import Letter, letter, request_line
+from outlive.replica.loading import Loading
 from outlive.replica.notes import FOR_EVER, LogAhead, Unrepeatable
 from outlive.replica.peers import PeerChannel
 from outlive.replica.recalled import Recalled
@@ -173,20 +175,12 @@ class Majority:
         """The last command for which `wrong` was set until its answer is heard."""
         self.may_hold: Index = FOR_EVER
         """The last command that a service which keeps its own state may have stored."""
-        self._loop = asyncio.get_running_loop()
-        self._stood_at = self._loop.time()
-        """When the service was started, or its state was put in; not when a `contract` one went on where it stood."""
+        self.loading = Loading(self.agreement, believes_503=options.believes_503)
         self.since_ms = 0
-        """The same by the clock that most replicas have, for peers."""
+        """When the service was started, or its state was put in, by the clock that most replicas have."""
         self.last_set_aside: Letter | None = None
         """The last command that was set aside after this copy had answered it. A rebuild takes long to get there."""
-        self.serves = False
-        """Since `_stood_at`, the service has answered a command with something else than 503."""
-        self.believes_503 = options.believes_503
-        """It is known that the service does not load; else it may, as long as `_may_be_loading` says so."""
-        self.had_time_to_load = False
-        """The same, until this copy is ready: it got the longest pause. The next start may load again."""
-        self.has_given_up = False
+        self.rebuilds_failed = False
         """Rebuilds have not helped this copy, and it has not been ready since."""
         if ledger.dropped_failure:
             self.wrong.set(ledger.dropped_failure)
@@ -208,7 +202,8 @@ class Majority:
         for retrial in self.rulings.retrials.values():
             if retrial.at <= self.agreement.confirmed:
                 retrial.agree()
-        self._stood_at, self.since_ms, self.serves = self._loop.time(), self.agreement.median_ms, False
+        self.since_ms = self.agreement.median_ms
+        self.loading.restart()
         self.rulings.reset(sessions)
         self.agreement.restart(index)
         self.ahead.restart(point, index, membership)
@@ -219,7 +214,7 @@ class Majority:
         """Take note that the service is about to get a command."""
         self.may_hold = index
         if self.is_call_kept(index):
-            self.last_call.write(Call(index, on_trial=self.rulings.is_suspect(index)))
+            self.last_call.write(SentCommand(index, on_trial=self.rulings.is_suspect(index)))
         agreement = self.agreement
         if agreement.in_contract_state:
             # It goes with a peer's success as soon as that is due. So what peers have told is a failure, as a rule.
@@ -247,21 +242,15 @@ class Majority:
     def record(self, index: Index, command: Command, outcome: Outcome, answer: bytes, *, more: bool) -> None:
         """Take this copy's answer at the next index, and its digest; `more` commands follow at once."""
         if index == self.last_call.call.index:
-            self.last_call.write(Call())
-        while self._open and self._open[0].at <= self.agreement.agreed:
-            self._open.popleft()
-        if len(self._open) < limits.ANSWERS_OPEN_MAX:
-            self._open.append(Answered(index, command, outcome))
+            self.last_call.write(SentCommand())
+        self._hold_until_agreed(Answered(index, command, outcome))
         for retrial in self.rulings.retrials.values():
             retrial.take(index, command, answer)
-        if not self.serves and command.method and not self.agreement.left_out(index):  # else the service never got it
-            self.serves = answer not in (SAID_503, NOT_EXECUTED)
+        if command.method:
+            self.loading.note_answer(index, answer)
         in_doubt = surely_failed(answer) and self._may_have_succeeded(index, command)
-        if outcome.status >= 500 and self._may_be_loading(index, answer, in_doubt=in_doubt):
-            self.agreement.withhold(index)
-            when = "where it had succeeded" if self.agreement.is_given_up(index) else "soon after the start"
-            why = f"{outcome.status} {when}"
-            self.on_rebuild(Trouble(index, why, transient=True, status=outcome.status))
+        if outcome.status >= 500 and self.loading.may_explain(index, answer, in_doubt=in_doubt):
+            self._withhold(index, outcome.status)
             return
         if in_doubt:
             self._name_failure(index, command, outcome, "just before the replicas went down")
@@ -270,12 +259,32 @@ class Majority:
             self._new_failures.append((index, answer))
         self.agreement.record(index, answer, more=more)
         self._keep_new_failures()
+        if self.agreement.in_contract_state:
+            self._prepare_for_crash(index, answer)
+
+    def _hold_until_agreed(self, answered: Answered) -> None:
+        while self._open and self._open[0].at <= self.agreement.agreed:
+            self._open.popleft()
+        if len(self._open) < limits.ANSWERS_OPEN_MAX:
+            self._open.append(answered)
+
+    def _withhold(self, index: Index, status: int) -> None:
+        """Tell nobody of a 5xx that may come of loading, and have the copy rebuilt."""
+        self.agreement.withhold(index)
+        when = "where it had succeeded" if self.agreement.is_given_up(index) else "soon after the start"
+        self.on_rebuild(Trouble(index, f"{status} {when}", transient=True, status=status))
+
+    def _prepare_for_crash(self, index: Index, answer: bytes) -> None:
+        """Have the disk know what a `contract` service has answered, before that gets the next command.
+
+        It may be the only copy that failed. After a power cut its last index would pass for proof that it has this one.
+        """
         if index == self._marked_at == self.wrong.at and answer != UNKNOWN and not self.agreement.differs:
             self.mark_sound_until(index)  # no later command is at the service: `contract` allows no pipeline
-        if self.agreement.in_contract_state and status_of(answer) >= 500 and index > self.recalled.failed:
+        if status_of(answer) >= 500 and index > self.recalled.failed:
             self.recalled.note_failure(index)
-        if self.agreement.in_contract_state and surely_failed(answer) and index > self.agreement.agreed:
-            self._secure_failure(index)
+        if surely_failed(answer) and index > self.agreement.agreed and not self.agreement.secure():
+            self.wrong.set(index)
 
     def _name_failure(self, index: Index, command: Command, outcome: Outcome, when: str) -> None:
         if not self.agreement.differs:
@@ -301,14 +310,6 @@ class Majority:
                 agreement.keep_failure(*failure)
             if not failures:
                 agreement.secure()
-
-    def _secure_failure(self, index: Index) -> None:
-        """Have the disk know of a failure before a service that keeps its own state gets the next command.
-
-        It may be the only copy that failed. After a power cut its last index would pass for proof that it has this one.
-        """
-        if not self.agreement.secure():
-            self.wrong.set(index)
 
     def may_answer(self, index: Index) -> bool:
         """Say whether a client may get this copy's answer to a command.
@@ -337,33 +338,6 @@ class Majority:
         """Say whether an earlier life may have answered a command, and no ledger tells how."""
         return command.time_ms < self._began_ms and self.agreement.may_have_forgotten(index)
 
-    def _may_be_loading(self, index: Index, answer: bytes, *, in_doubt: bool) -> bool:
-        """Say whether a 5xx may tell of the service, which has just been started, rather than of the command.
-
-        Copies that all load would agree on it. Clients would be told of failures that no copy can give again. After a
-        power cut at all replicas, even writes would be refused that clients know of.
-
-            it is not loading if                              as told by
-            the service has a ready path, or is `contract`    `believes_503`, from the options and from `Recovery`
-            it got the longest pause before this command      `had_time_to_load`, from `Rebuilds`
-            the ledger has a 503 for the command              the agreement
-            503: it has served a command, or is not young     `serves`, `_stood_at`; not if the answer may be forgotten
-            another 5xx: it is not young, or not `in_doubt`   that is, no earlier life may have had success with it
-
-        A service is young for WARM_UP_SECONDS from its start, and the pause before its first command counts as well.
-        A 503 for a success that a drop has given up gets all its tries in any case, or that write would be lost too.
-        """
-        if self.had_time_to_load or self.agreement.said_503(index):
-            return False
-        if answer == SAID_503 and self.agreement.is_given_up(index):
-            return True
-        if self.believes_503:
-            return False
-        is_young = self._loop.time() - self._stood_at < limits.WARM_UP_SECONDS
-        if answer != SAID_503:
-            return is_young and in_doubt
-        return (is_young and not self.serves) or self.agreement.may_have_forgotten(index)
-
     def heed(self, index: Index) -> Verdict:
         """Return what comes of the note at `index`: for most nothing that is compared."""
         retrial = self.rulings.retrials.get(index)
@@ -379,7 +353,7 @@ class Majority:
     def close(self) -> None:
         """Say nothing more, and have what was said reach the disk."""
         if self.last_call.call.on_trial:  # a trial that an orderly stop cuts short has not failed
-            self.last_call.write(Call(self.last_call.call.index))
+            self.last_call.write(SentCommand(self.last_call.call.index))
         self.agreement.close()
         self.rulings.close()
 

@@ -49,7 +49,7 @@ class Rebuilds:
         self._in_a_row = 0
         self._repeated_at: Index = 0
         """This command got one wrong answer twice in a row. An earlier start may go wrong otherwise, or elsewhere."""
-        self._majority.had_time_to_load = self._majority.has_given_up = False
+        self._majority.loading.had_time = self._majority.rebuilds_failed = False
 
     def judge(self, trouble: Trouble, now: float) -> str:
         """Decide what follows from one more difference, and return why the copy is rebuilt."""
@@ -65,7 +65,7 @@ class Rebuilds:
             why = f"{why}; {EARLIER_START}" if self._goes_back(trouble) else self._give_up(trouble)
         else:
             self._in_a_row += counts
-            self._majority.had_time_to_load |= trouble.transient  # no service loads for this long
+            self._majority.loading.had_time |= trouble.transient  # no service loads for this long
         if counts:
             self._last = trouble
         return f"{trouble.command}: {why}"
@@ -95,7 +95,7 @@ class Rebuilds:
         self._majority.disown(
             trouble.at, trouble.request, differing, body=trouble.body, time_ms=trouble.time_ms, undone=trouble.undone
         )
-        self._majority.has_given_up = True
+        self._majority.rebuilds_failed = True
         self.pause, self._in_a_row = limits.BACKOFF_SECONDS_MAX, 0
         return differing
 

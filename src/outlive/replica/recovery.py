@@ -110,7 +110,7 @@ class Recovery:
         applier.on_call_failed = self._failed.put_nowait
         self._majority.on_rebuild = self._on_difference
         self._majority.agreement.in_contract_state = mode == "contract"
-        self._majority.believes_503 |= mode == "contract"  # it has told its last index, so it has loaded
+        self._majority.loading.believes_503 |= mode == "contract"  # it has told its last index, so it has loaded
 
     @property
     def state(self) -> State:
@@ -477,7 +477,9 @@ class Recovery:
         self._applier.stop()
         if first <= self._majority.agreement.agreed:
             self._agreed_got_no_answer(first, last, alone=alone)
-        elif self._majority.serves:  # else it may end at any request, because of its snapshot or of its start
+        elif (
+            self._majority.loading.has_served
+        ):  # else it may end at any request, because of its snapshot or of its start
             self._blame_request()
         self._look_into(Interrupted(first, last, cause, alone))
 

@@ -10,7 +10,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Applier       a call without a proper answer       Recovery
     Reads         the same, in state `contract`        Recovery, by way of Applier
     Applier       the moment for a snapshot            Checkpoints
-    Agreement     answers that a majority gave         AnswerDesk
+    Agreement     answers that a majority gave         Majority, which tells AnswerDesk
     Agreement     a wrong answer, or none agreed       Majority, which tells Recovery or Rulings
     Agreement     a wrong answer, with no rebuild yet  WrongMark
     Agreement     a command that has failed at peers   Majority, which marks a `contract` copy that may hold it
@@ -18,6 +18,10 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Rulings       time to ask about a suspect again    Applier, which stands before it
     Rulings       snapshots that are not the same      Copy, which bans them
     Rulings       answers to be given anew             Majority, which tells Recovery and Copy
+    Rulings       answers that bind no more            Agreement
+    Rulings       a command undone before the log      Recovery, which waits for a later snapshot
+    Recheck       one more start that it needs         Recovery, by `Majority.on_rebuild`
+    Recheck       snapshots that lack state            ReadBack, and Majority, which has Rulings refuse all writes
     Reads         a read that went well                Samples, which Checkpoints and Transfer ask
     Recovery      a service that ends or hangs         FatalReads, which may hold samples back
     Checkpoints   a snapshot taken                     Drill
@@ -29,7 +33,8 @@ Nobody tells AnswerDesk that the service is gone. It sees that `Applier.stretch`
 Questions are set the same way. Rulings asks Reads whether the service `is_reading`, before it lets a suspect in.
 The ordering asks Recovery whether the copy `keeps_up`, before it lets a newcomer vote.
 Two questions take real directories and processes, so `ops/compose.py` sets them: `Starter.can_be_emptied` and
-`Checkpoints.has_new_worker`. Applier sets one itself: the lane asks Agreement whether to be `patient` with a command.
+`Checkpoints.has_new_worker`. Applier sets two itself. The lane asks Agreement whether to be `patient` with a command.
+Majority asks Applier what was `last_sent`, which decides whether a ruling has this copy rebuilt.
 
 The sidecar builds a `Copy` over real sockets, disks and processes; the simulator builds the same over modelled ones.
 """

@@ -9,7 +9,7 @@ sidecar.
     it has differed, and the rebuild does not follow at once        `Agreement.on_wrong_past`
     it gives no answer where a peer did                             `Recovery._distrust_index`
     it gets, or may have got, a command that has failed at peers    `Majority._on_failed_elsewhere`
-    a failure of its own can't reach the disk                       `Majority._secure_failure`
+    a failure of its own can't reach the disk                       `Majority._prepare_for_crash`
     such a failure is dropped: a rescue, other `ignored_fields`     `forget_lost_answers`, `Majority.__init__`
     it tells an index that the log has not reached                  `Starter._mark_if_ahead`
     a rebuild begins, in any mode: `HALF_BUILT`                     `Starter._rebuild`
@@ -17,7 +17,7 @@ sidecar.
     cleared when                                                    by
     a `contract` service is rebuilt                                 `Starter._rebuild`
     it tells an index before the mark                               `Starter._go_on`
-    it answers that command, and is not known to differ             `Majority.record`
+    it answers that command, and is not known to differ             `Majority._prepare_for_crash`
 """
 
 from __future__ import annotations

@@ -1,0 +1,63 @@
+"""Whether a 5xx tells of the command, or of a service that has just been started and is still loading.
+
+Copies that all load would agree on it. Clients would be told of failures that no copy can give again. After a power cut
+at all replicas, even writes would be refused that clients know of. So such an answer is withheld, and the copy is
+rebuilt with a longer pause before its first command (`rebuilds`).
+
+    it is not loading if                              as told by
+    the service has a ready path, or is `contract`    `believes_503`, from the options and from `Recovery`
+    it got the longest pause before this command      `had_time`, from `Rebuilds`
+    the ledger has a 503 for the command              the agreement
+    503: it has served a command, or is not young     `has_served`; not if the answer may be forgotten
+    another 5xx: it is not young, or not `in_doubt`   that is, no earlier life may have had success with it
+
+A service is young for WARM_UP_SECONDS from its start, and the pause before its first command counts as well.
+A 503 for a success that a drop has given up gets all its tries in any case, or that write would be lost too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+
+from outlive import limits
+from outlive.replica.agreement import Agreement
+from outlive.replica.answers import NOT_EXECUTED, SAID_503
+from outlive.types import Index
+
+
+class Loading:
+    """What is known of whether one copy's service still loads."""
+
+    def __init__(self, agreement: Agreement, *, believes_503: bool) -> None:
+        self.believes_503 = believes_503
+        """The service says itself when it has loaded."""
+        self.had_time = False
+        """It got the longest pause. That holds until the copy is ready: the next start may load again."""
+        self._agreement = agreement
+        self._loop = asyncio.get_running_loop()
+        self.restart()
+
+    def restart(self) -> None:
+        """The service was started, or its state was put in; not if a `contract` one goes on where it stood."""
+        self._started_at = self._loop.time()
+        self.has_served = False
+        """Since then, it has answered a command with something else than 503."""
+
+    def note_answer(self, index: Index, answer: bytes) -> None:
+        """Take the digest of this copy's answer to a client's command."""
+        if not self.has_served and not self._agreement.left_out(index):  # else the service never got it
+            self.has_served = answer not in (SAID_503, NOT_EXECUTED)
+
+    def may_explain(self, index: Index, answer: bytes, *, in_doubt: bool) -> bool:
+        """Say whether a 5xx may come of loading."""
+        agreement = self._agreement
+        if self.had_time or agreement.said_503(index):
+            return False
+        if answer == SAID_503 and agreement.is_given_up(index):
+            return True
+        if self.believes_503:
+            return False
+        is_young = self._loop.time() - self._started_at < limits.WARM_UP_SECONDS
+        if answer != SAID_503:
+            return is_young and in_doubt
+        return (is_young and not self.has_served) or agreement.may_have_forgotten(index)
