@@ -119,6 +119,8 @@ class SnapshotConfig(Struct, frozen=True, forbid_unknown_fields=True):
     """A checkpoint is taken each time that so many commands were applied,"""
     bytes: Count = limits.CHECKPOINT_BYTES
     """or so many bytes of them."""
+    grace: Annotated[int, Meta(ge=0, le=2**40, description="a whole number from 0")] = limits.CHECKPOINT_ENTRIES
+    """The log is not cut before a new version of the service has executed so many new commands."""
     drill: Annotated[bool, Meta(description="true or false")] = True
     """Start a second copy of the service from a snapshot now and then, before the log is trimmed behind it."""
     ignore: Annotated[list[str], Meta(description='a list of places in the state, as in ["/exported_at"]')] = []

@@ -42,6 +42,8 @@ ANSWER_SECONDS_MAX = 15.0
 """Longer than the deadline of a request: past it, the cluster hangs."""
 LOG_LINES_SHOWN = 150
 MARK = "TEST_CLUSTER_MARK"
+GRACE = "OUTLIVE_SNAPSHOT_GRACE"
+"""It is 0 unless a test sets it. Otherwise no test would write enough to meet a log that is cut."""
 
 T = TypeVar("T")
 
@@ -196,7 +198,7 @@ class Cluster:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=subprocess.STDOUT,
-                env={**os.environ, MARK: self.mark},
+                env={GRACE: "0", **os.environ, MARK: self.mark},
                 cwd=project or directory,
                 start_new_session=True,
                 preexec_fn=functools.partial(die_with_parent, signal.SIGTERM, os.getpid()),

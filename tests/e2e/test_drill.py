@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.e2e.harness import Answer, Client, Cluster, Clusters, PersistentClient, eventually
+from tests.e2e.harness import GRACE, Answer, Client, Cluster, Clusters, PersistentClient, eventually
 
 from outlive import limits
 
@@ -169,6 +169,40 @@ def test_a_contract_copy_that_has_lost_a_write_is_found_and_gets_it_back(cluster
     subprocess.run((*drop, "--force"), check=True, timeout=30)
     noted.until(lambda found: all(one["log_begins"] for one in found), "all have trimmed")
     assert noted.are_all_there()
+
+
+def test_a_drill_over_an_old_log_does_not_cost_what_the_first_export_forgets(
+    clusters: Clusters, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It passes before any client has come. The log is longer than the grace period, but a replay does not count."""
+    monkeypatch.setenv(GRACE, "100")
+    cluster = clusters.start(NOTES)
+    with PersistentClient(cluster.urls()) as client:
+        assert client.write("/like", b"").body == b'{"likes": 1}'
+        assert {client.write("/notes", TEXT).status for _ in range(200)} == {200}
+    assert cluster.stop() == 0
+    noted = Noted(clusters)
+    eventually(lambda: noted.cluster.log().count("restore drill passed"), 60, "a drill passes")
+    with pytest.raises(TimeoutError):
+        eventually(lambda: any(one["log_begins"] for one in statuses(noted.cluster)), 5, "a log is cut", 0.5)
+    assert noted.cluster.stop() == 0
+    with PersistentClient(clusters.start(NOTES).urls()) as client:
+        assert client.write("/like", b"").body == b'{"likes": 2}'
+    assert clusters.started[-1].stop() == 0
+    Noted(clusters).until(lambda found: all(one["log_begins"] for one in found), "all have trimmed")
+
+
+def test_no_plain_stop_ends_the_copies_once_a_drill_shows_that_a_cut_log_held_more(clusters: Clusters) -> None:
+    noted = Noted(clusters)
+    noted.until(lambda found: all(one["log_begins"] for one in found), "all have trimmed")
+    with PersistentClient(noted.cluster.urls()) as client:
+        noted.until(
+            lambda found: bool(client.write("/like", b"")) and any(one["log_kept"] for one in found), "a drill fails"
+        )
+    stop = (sys.executable, "-m", "outlive", "stop", "--data-dir", str(noted.cluster.data_dir))
+    eventually(lambda: all(one["snapshots_suspected"] for one in statuses(noted.cluster)), 30, "all know of it")
+    refused = subprocess.run(stop, capture_output=True, text=True, check=False, timeout=30)
+    assert (refused.returncode, "a stop would lose it" in refused.stderr) == (2, True)
 
 
 def test_no_plain_drop_or_stop_ends_the_last_copies_that_hold_what_the_export_forgets(clusters: Clusters) -> None:

@@ -29,7 +29,7 @@ COUNTER = {
     "image": images.SERVICES,
     "command": ["node", "app.js"],
     "port": 3000,
-    "settings": '[snapshot]\ndriver = "http"\nentries = 200',
+    "settings": '[snapshot]\ndriver = "http"\nentries = 200\ngrace = 0',
 }
 K8SHMIR = COUNTER | {"command": ["node", "k8shmir.js"], "settings": 'state = "contract"', "redirect": True}
 

@@ -66,6 +66,16 @@ def test_no_log_is_cut_once_snapshots_are_known_to_lack_state(ordering: MemoryOr
     assert ordering.base.slot == 0
 
 
+@pytest.mark.parametrize(("has_room", "start"), [(True, 0), (False, 40)])
+def test_no_log_is_cut_in_the_grace_period_while_the_disk_has_room(
+    ordering: MemoryOrdering, tmp_path: Path, has_room: bool, start: Slot
+) -> None:
+    one = trimmer(ordering, tmp_path, {})
+    one.is_in_grace, ordering.writable = lambda: True, has_room
+    one.look()
+    assert ordering.base.slot == start
+
+
 def test_who_is_no_member_holds_nothing_back(ordering: MemoryOrdering, tmp_path: Path) -> None:
     trimmer(ordering, tmp_path, {ReplicaId(4): 10}).look()
     assert ordering.base.slot == 40

@@ -102,7 +102,7 @@ class ByRequests:
 
     def status(self) -> dict[str, Any]:
         """Return what /status tells of this copy."""
-        copy, server = self._copy, self._front.statistics()
+        copy, server, letters = self._copy, self._front.statistics(), self._dead_letters.summary()
         several_workers = isinstance(copy.service, ChildService) and copy.service.several_workers
         return {
             "applied": copy.applier.applied,
@@ -127,7 +127,8 @@ class ByRequests:
             "single_use": copy.lane.single_use,
             "connections": server.connections,
             "refused": server.refused,
-            **self._dead_letters.summary(),
+            **letters,
+            "snapshots_suspected": letters["snapshots_suspected"] or copy.may_hold_more,
             **copy.desk.statistics()._asdict(),
             "snapshots": self._saved(),
         }

@@ -306,7 +306,7 @@ def stop(
     _wait_while_starting(directory)
     info = directory.living()
     if not force and view.snapshots_may_lack_state(ask(info, "/status")["replicas"]):
-        what = f"writes are refused, and the copies may hold state that no snapshot has - {directory.path}"
+        what = f"the copies may hold state that no snapshot has - {directory.path}"
         raise Misuse(what, f"a stop would lose it: read {LACKS_STATE_PAGE}, then add --force")
     ask(info, "/stop", "POST")
     deadline = time.monotonic() + limits.DRAIN_SECONDS_MAX + 5

@@ -33,7 +33,7 @@ from outlive.ops.procs import die_with_parent, never_wait_for_disk, weigh_sessio
 from outlive.ops.project import with_port
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.protocols.fields import HttpLimits
-from outlive.replica import misread
+from outlive.replica import grace, misread
 from outlive.replica.checkpoints import Schedule
 from outlive.replica.desk import AnswerDesk, World
 from outlive.replica.drivers import CommandDriver, DirectoryDriver, HttpDriver, StateDriver
@@ -313,7 +313,9 @@ def saving(config: SidecarConfig) -> Saving | None:
     stage = drill.stage(config, "read-back")  # one of its own, for a copy may restart during a drill
     kept = misread.KeptMisread(Path(config.data_dir) / misread.FILE_NAME, config.version, config.snapshot.ignore)
     read_back = None if stage is None else ReadBack(state, samples(config), stage, config.version, kept)
-    return Saving(store, state, schedule, drill.stage(config, "drill"), read_back, config.version)
+    commands = config.snapshot.grace
+    period = grace.Grace(Path(config.data_dir) / grace.FILE_NAME, config.version, commands) if commands else None
+    return Saving(store, state, schedule, drill.stage(config, "drill"), read_back, config.version, period)
 
 
 def samples(config: SidecarConfig) -> Samples:

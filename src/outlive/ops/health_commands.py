@@ -134,7 +134,7 @@ def _state_of(row: view.Row) -> Finding:
 
 def _way_out(trouble: str, rows: list[view.Row]) -> str:
     is_halt = trouble.startswith("writes are refused")
-    if is_halt and view.snapshots_may_lack_state(rows):
+    if (is_halt or trouble.startswith("a restore or its drill failed")) and view.snapshots_may_lack_state(rows):
         return LACKS_STATE_HINT
     return "mend the service, then drop the letter that `outlive deadletter list` has" if is_halt else "see the log"
 

@@ -179,7 +179,7 @@ def troubles(rows: Sequence[Row]) -> list[str]:
 
 
 def snapshots_may_lack_state(rows: Sequence[Row]) -> bool:
-    """Say whether writes are refused for a reason that points at the snapshots."""
+    """Say whether running copies may hold state that no snapshot has."""
     return any(row.get("snapshots_suspected") for row in rows)
 
 

@@ -157,6 +157,11 @@ class Applier:
         """Grows with `stretch` and with each failed call: no answer to an earlier call is taken for a later one."""
         self.forget()
 
+    @property
+    def mark(self) -> Mark:
+        """How much of the log is applied."""
+        return Mark(self.applied, self.log_bytes)
+
     def forget(self) -> None:
         """Go back to the beginning: nothing is applied. The service must be as fresh."""
         self.load(self._origin, SessionTable())

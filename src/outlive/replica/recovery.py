@@ -77,6 +77,8 @@ class Recovery:
         self.heartbeat: Heartbeat | None = None
         """Tells whether the service is silent while it has no command."""
         self.on_ready: Callable[[bool], None] = lambda ready: None
+        self.on_caught_up: Callable[[], None] = lambda: None
+        """Told that the copy is about to be ready."""
         self.on_single_use: Callable[[], None] = lambda: None
         """Told that a call has taken others down with its connection, so that each needs its own."""
         self.on_service_failed: Callable[[], None] = lambda: None
@@ -309,6 +311,7 @@ class Recovery:
                 self._restorer.note_ready(self._majority.agreement.excuses)
             if self.recheck is not None:
                 self.recheck.close_if_agreed()  # now, so that no status says ready without the result
+            self.on_caught_up()
             self._awake_at = self._loop.time()
             self._enter("ready")
             await self._fallen_behind()

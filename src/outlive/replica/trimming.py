@@ -48,6 +48,8 @@ class Trimmer:
     ) -> None:
         self.keeps_log: Callable[[], bool] = lambda: False
         """Whether all snapshots may lack state, even those that a drill has proven. Then only the log leads to it."""
+        self.is_in_grace: Callable[[], bool] = lambda: False
+        """Whether the version is too new to tell (see `grace`). That alone is no reason to let a disk fill up."""
         self._ordering = ordering
         self._store = store
         self._point = point
@@ -67,7 +69,8 @@ class Trimmer:
 
     def look(self) -> None:
         """Trim what may be trimmed now, and warn if the log has become long all the same."""
-        if self._store is not None and not self.keeps_log():
+        waits = self.keeps_log() or (self.is_in_grace() and self._ordering.writable)
+        if self._store is not None and not waits:
             live = self._live()
             others = [live[member] for member in self._ordering.membership.members if member in live]
             own = [snapshot.slot for snapshot in self._store.held if snapshot.slot <= self._point()]

@@ -24,6 +24,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Recheck       snapshots that lack state            ReadBack, and Majority, which has Rulings refuse all writes
     Reads         a read that went well                Samples, which Checkpoints and Transfer ask
     Recovery      a service that ends or hangs         FatalReads, which may hold samples back
+    Recovery      a copy that has caught up            Grace, which begins then
     Checkpoints   a snapshot taken                     Drill
     Drill         copies that hold different states    Majority, which has Rulings refuse all writes
     Transfer      a snapshot that leads further        Recovery
@@ -55,6 +56,7 @@ from outlive.replica.checkpoints import Checkpoints, Schedule
 from outlive.replica.desk import ID_BYTES, AnswerDesk, World
 from outlive.replica.drill import Drill, Stage
 from outlive.replica.drivers import StateDriver
+from outlive.replica.grace import Grace
 from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.majority import Majority
 from outlive.replica.one_copy import OneCopy
@@ -86,6 +88,7 @@ class Saving(NamedTuple):
     read_back: ReadBack | None = None
     version: str = ""
     """Of the service."""
+    grace: Grace | None = None
 
 
 class Copy:
@@ -139,6 +142,9 @@ class Copy:
         self.recovery.on_single_use = self._keep_single_use
         if saving is not None and saving.read_back is not None:
             self.recovery.on_service_failed = saving.read_back.samples.fatal.service_failed
+        if saving is not None and (grace := saving.grace) is not None:
+            self.recovery.on_caught_up = lambda: grace.begin(applier.mark)
+            self.trimmer.is_in_grace = lambda: not grace.is_over(applier.mark)
         self.recovery.had_other_work_since = self._had_other_work_since
         self.heartbeat = self.recovery.heartbeat = Heartbeat(
             address, options.ready, self._sign_is_due, lambda: max(self.lane.heard_at, self.pool.heard_at)
@@ -158,7 +164,7 @@ class Copy:
     ) -> Trimmer:
         """Build the parts that take, fetch, try and restore snapshots; return what trims the log behind them."""
         ordering, majority, applier = self._ordering, self.majority, self.applier
-        store, driver, schedule, drills, read_back, version = saving
+        store, driver, schedule, drills, read_back, version, _ = saving
         majority.rulings.on_snapshots_invalid = functools.partial(self._drop_snapshots, store)
         majority.on_drop_unproven = functools.partial(self._drop_unproven, store)
         channel = MeshChannel(mesh, Channel.STATE)
@@ -197,6 +203,14 @@ class Copy:
         if self._restorer and self._restorer.failure:
             return self._restorer.failure
         return self.drill.statistics().why if self.drill and self.drill.ended_badly else ""
+
+    @property
+    def may_hold_more(self) -> bool:
+        """Whether snapshots are known to lack state, and the log is cut past the start of the service that runs."""
+        restorer, misread = self._restorer, self.transfer and self.transfer.misread
+        if restorer is None or not (misread and misread.found) or self.majority.agreement.in_contract_state:
+            return False
+        return self.applier.running and restorer.restored_index < self._ordering.base.index
 
     @property
     def unconfirmed(self) -> str:
