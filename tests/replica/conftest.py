@@ -17,8 +17,8 @@ ASYNCIO: Mapping[str, Callable[[], asyncio.AbstractEventLoop]] = {"asyncio": asy
 def pytest_asyncio_loop_factories(
     config: pytest.Config, item: pytest.Item
 ) -> Mapping[str, Callable[[], asyncio.AbstractEventLoop]]:
-    """Tunnels are tested on both loops: those differ in what their transports allow once they are closing."""
-    both = item.path.name in ("test_relay.py", "test_tunnels.py")
+    """Tunnels and resets are tested on both loops: those differ in what their transports allow once they are closing."""
+    both = item.path.name in ("test_relay.py", "test_tunnels.py", "test_upstream_resets.py")
     return {**ASYNCIO, "uvloop": uvloop.new_event_loop} if both else ASYNCIO
 
 

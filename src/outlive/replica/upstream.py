@@ -14,6 +14,7 @@ import enum
 import errno
 import functools
 import math
+import os
 import re
 import socket
 from collections import deque
@@ -73,6 +74,18 @@ def _may_send_more(outcome: Outcome) -> bool:
     return bool(
         _LOOSE_FRAMING.search(outcome.head) or (outcome.status in (204, 304) and _GUNICORN.search(outcome.head))
     )
+
+
+def _left_in(transport: asyncio.Transport) -> bytes:
+    """Return what had come before a reset. If a write meets that first, the loop reads no more.
+
+    A service that refuses a large request at once would seem to have hung up, at some copies and not at others.
+    """
+    own, pieces = transport.get_extra_info("socket"), []
+    with contextlib.suppress(OSError):  # the reset itself, behind the last byte
+        while own is not None and (piece := os.read(own.fileno(), 1 << 16)):
+            pieces.append(piece)
+    return b"".join(pieces)
 
 
 async def connect(address: tuple[str, int], factory: Callable[[], P]) -> P | CallFailed:
@@ -270,7 +283,9 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Learn what the end of the connection means for the calls on it."""
-        self._transport = None
+        transport, self._transport = self._transport, None
+        if exc is not None and self._calls and transport is not None and (rest := _left_in(transport)):
+            self.data_received(rest)
         if self._finishing is not None:
             self._finish(self._finishing)
             return
