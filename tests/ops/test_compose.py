@@ -16,6 +16,7 @@ from outlive.config import AppConfig, RouteConfig, SidecarConfig, SnapshotConfig
 from outlive.errors import Misuse
 from outlive.ops import compose, tls
 from outlive.replica.answers import AnswerDigest
+from outlive.replica.apply import Mark
 from outlive.replica.drivers import CommandDriver, DirectoryDriver, HttpDriver
 from outlive.types import Outcome, ReplicaId, founding
 
@@ -45,6 +46,18 @@ def test_all_peers_found_a_cluster_unless_some_are_named(tmp_path: Path) -> None
 @pytest.mark.parametrize("founders", [[1, 2], []])
 def test_who_is_no_founder_joins(tmp_path: Path, founders: list[int]) -> None:
     assert compose.founders(config(tmp_path, replica=3, founders=founders)) == founding({})
+
+
+@pytest.mark.parametrize(("path", "is_over"), [("/snapshot", True), ("/export", False)])
+def test_another_export_gets_another_grace_period(tmp_path: Path, path: str, is_over: bool) -> None:
+    (tmp_path / "data").mkdir()
+    for get, commands in (("/snapshot", 0), (path, 10)):
+        saving = compose.saving(config(tmp_path, snapshot=SnapshotConfig("http", get, grace=10)))
+        assert saving is not None
+        assert saving.grace is not None
+        saving.grace.begin(now := Mark(commands, 0))
+        found = saving.grace.is_over(now)
+    assert found is is_over
 
 
 def test_the_driver_follows_the_state(tmp_path: Path) -> None:

@@ -225,6 +225,15 @@ async def test_the_next_sidecar_finds_no_case_that_was_closed(copy: Copy) -> Non
     assert not Recheck(copy.restorer, copy.majority).needs_log()
 
 
+async def test_the_next_sidecar_finds_the_case_until_the_log_has_its_result(copy: Copy) -> None:
+    copy.ordering.chooses = False
+    assert await outvote(copy, lambda life, name: (life, name) == (1, LAST)) == ["POST /items"]
+    assert Recheck(copy.restorer, copy.majority).needs_log()
+    copy.ordering.deliver(copy.ordering.proposed[-1])
+    await until(lambda: not (copy.majority.directory / recheck.FILE_NAME).exists())
+    assert copy.majority.rulings.halting
+
+
 async def test_another_version_only_warns_of_the_case(copy: Copy) -> None:
     await outvote_and_stay_down(copy)
     copy.restorer.version = "another"

@@ -200,6 +200,18 @@ async def test_a_copy_far_behind_fetches_a_snapshot_though_it_has_the_log(
     assert late.keeper.kept == bodies(1, 60)
 
 
+async def test_it_does_not_in_the_grace_period(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "SNAPSHOT_LEAD_ENTRIES", 30)
+    await cluster.trimmed(1)
+    late = cluster.start(3, run=False)
+    late.transfer.is_in_grace, late.applier.holds = lambda: True, 1
+    late.run()
+    await until(lambda: late.store.proven_slot and late.transfer.live())
+    late.applier.holds = 0
+    await late.ready(60)
+    assert (late.keeper.bodies(), late.keeper.puts) == (bodies(1, 60), 0)
+
+
 async def test_a_copy_whose_service_refuses_its_snapshot_is_left_to_the_log(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,6 +10,7 @@ import functools
 import os
 import random
 import re
+import shlex
 import signal
 import ssl
 import time
@@ -282,6 +283,8 @@ def copy(
     process = service(config)
     world = World(lambda: time.time_ns() // 1_000_000, random.SystemRandom())
     kept = saving(config)
+    if kept is None:
+        Path(config.data_dir, grace.FILE_NAME).unlink(missing_ok=True)  # snapshots that come back get a new period
     if kept is None and not order.base.slot and (old := [*Path(config.data_dir, "snapshots").glob(f"*{WHOLE}")]):
         retire(old)  # a run without a driver may be the cure for what they lack
         log.warning("without a driver the log is executed, and old snapshots are moved to snapshots.unused")
@@ -313,9 +316,14 @@ def saving(config: SidecarConfig) -> Saving | None:
     stage = drill.stage(config, "read-back")  # one of its own, for a copy may restart during a drill
     kept = misread.KeptMisread(Path(config.data_dir) / misread.FILE_NAME, config.version, config.snapshot.ignore)
     read_back = None if stage is None else ReadBack(state, samples(config), stage, config.version, kept)
-    commands = config.snapshot.grace
-    period = grace.Grace(Path(config.data_dir) / grace.FILE_NAME, config.version, commands) if commands else None
-    return Saving(store, state, schedule, drill.stage(config, "drill"), read_back, config.version, period)
+    return Saving(store, state, schedule, drill.stage(config, "drill"), read_back, config.version, _grace(config))
+
+
+def _grace(config: SidecarConfig) -> grace.Grace | None:
+    """Other settings may make another export of the same version."""
+    how = config.snapshot
+    export = shlex.join([config.version, how.driver, how.get, how.put, *how.capture, *how.restore])
+    return grace.Grace(Path(config.data_dir) / grace.FILE_NAME, export, how.grace) if how.grace else None
 
 
 def samples(config: SidecarConfig) -> Samples:

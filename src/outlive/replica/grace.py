@@ -24,20 +24,23 @@ FILE_NAME = "grace.json"
 
 
 class _Period(msgspec.Struct, frozen=True):
-    version: str
+    export: str
     began: Mark
 
 
 class Grace:
-    """The period of `version`, kept in `file`. It lasts for so many `commands`, or for CHECKPOINT_BYTES of them."""
+    """A period that is kept in `file`. It lasts for so many `commands`, or for CHECKPOINT_BYTES of them.
 
-    def __init__(self, file: Path, version: str, commands: int) -> None:
+    `export` stands for the version, and for the settings that say how its state is taken.
+    """
+
+    def __init__(self, file: Path, export: str, commands: int) -> None:
         self._file = file
-        self._version = version
+        self._export = export
         self._commands = commands
         try:
             kept = msgspec.json.decode(file.read_bytes(), type=_Period)
-            self._began = kept.began if kept.version == version else None
+            self._began = kept.began if kept.export == export else None
         except (OSError, msgspec.MsgspecError):  # then it begins anew, which costs only room
             self._began = None
 
@@ -46,7 +49,7 @@ class Grace:
         if self._began is None:
             self._began = now
             try:
-                replace_file(self._file, msgspec.json.encode(_Period(self._version, now)))
+                replace_file(self._file, msgspec.json.encode(_Period(self._export, now)))
             except OSError as error:
                 log.warning("can't be kept", file=str(self._file), why=error.strerror)
 

@@ -96,6 +96,8 @@ class Recheck:
             self._up_at = self._loop.time()
             await asyncio.sleep(limits.SWEEP_SECONDS)
             self.close_if_agreed()
+            if self._case is None and self._majority.rulings.halting:
+                self._keep(None)
 
     def close_if_agreed(self) -> None:
         """Draw the conclusion, if the service has got past the command."""
@@ -189,9 +191,9 @@ class Recheck:
 
     def _blame_snapshots(self, trouble: Trouble) -> None:
         """Refuse writes: each further one may overwrite something. After the drop all copies start early."""
+        self._case = None  # its file stays until the log has the result: see `watch`
         log.error("a snapshot leaves state out, and most copies have answered without it", index=trouble.at)
         self._restorer.on_state_missing(trouble.name)
-        self._keep(None)  # only now, or a kill in between would leave no trace
         self._majority.disown_majority(trouble, f"{trouble.why}; the likely cause: {MISSING_STATE}")
 
 

@@ -103,6 +103,8 @@ class Transfer:
         self.on_overtaken: Callable[[], None] = lambda: None
         self.keeps_log: Callable[[], bool] = lambda: False
         """Whether this copy executes the log on purpose. Then it takes no shortcut, and peers don't trim."""
+        self.is_in_grace: Callable[[], bool] = lambda: False
+        """Whether the version is new (see `grace`). Then it takes no shortcut either, for that may cut its log."""
         self.samples: Samples | None = None
         self.misread: KeptMisread | None = None
         self.version = ""
@@ -419,5 +421,5 @@ class Transfer:
 
     def _beats_replay(self, index: Index, size: int, applied: Index) -> bool:
         """As `beats_replay`; but the log is the safer way before a drill has passed, or after a restore has failed."""
-        is_safe = self.store.proven_slot > 0 and not self.store.doubted and not self.keeps_log()
+        is_safe = self.store.proven_slot > 0 and not (self.store.doubted or self.keeps_log() or self.is_in_grace())
         return is_safe and beats_replay(index, size, applied)

@@ -142,9 +142,6 @@ class Copy:
         self.recovery.on_single_use = self._keep_single_use
         if saving is not None and saving.read_back is not None:
             self.recovery.on_service_failed = saving.read_back.samples.fatal.service_failed
-        if saving is not None and (grace := saving.grace) is not None:
-            self.recovery.on_caught_up = lambda: grace.begin(applier.mark)
-            self.trimmer.is_in_grace = lambda: not grace.is_over(applier.mark)
         self.recovery.had_other_work_since = self._had_other_work_since
         self.heartbeat = self.recovery.heartbeat = Heartbeat(
             address, options.ready, self._sign_is_due, lambda: max(self.lane.heard_at, self.pool.heard_at)
@@ -153,6 +150,9 @@ class Copy:
             self.transfer.on_overtaken = self.recovery.starter.begin_again
             if self.recovery.recheck is not None:
                 self.transfer.keeps_log = self.recovery.recheck.needs_log
+            if saving is not None and (grace := saving.grace) is not None:
+                self.recovery.on_caught_up = lambda: grace.begin(applier.mark)
+                self.trimmer.is_in_grace = self.transfer.is_in_grace = lambda: not grace.is_over(applier.mark)
         self.desk = AnswerDesk(ordering, applier, reads, self.tunnels, self.recovery, world, observe)
         others = MeshChannel(mesh, Channel.READS)
         self._one_copy = OneCopy(options.me, others, majority, reads, lambda: self.recovery.ready, new_id)
