@@ -55,9 +55,9 @@ def test_another_export_gets_another_grace_period(tmp_path: Path, path: str, is_
         saving = compose.saving(config(tmp_path, snapshot=SnapshotConfig("http", get, grace=10)))
         assert saving is not None
         assert saving.grace is not None
-        saving.grace.begin(now := Mark(commands, 0))
-        found = saving.grace.is_over(now)
-    assert found is is_over
+        saving.grace.advance(Mark(commands, 0), is_ready=True)
+        lasts = saving.grace.lasts()
+    assert lasts is not is_over
 
 
 def test_the_driver_follows_the_state(tmp_path: Path) -> None:

@@ -154,6 +154,17 @@ async def test_a_service_that_is_killed_gets_its_early_start_again(copy: Copy) -
     assert await outvote(copy, is_killed_at_first) == ["POST /items"]
 
 
+async def test_a_restore_that_fails_does_not_use_up_the_early_start(copy: Copy) -> None:
+    copy.store.log_start = lambda: 10
+    copy.ordering.trim(copy.ordering.base_at(10))
+    copy.deliver(*range(LAST + 1, 32))
+    await copy.has_snapshot(30)
+    await copy.ready(31)
+    copy.keeper.refuse_put = 1
+    await outvote(copy, trouble=OUTVOTED._replace(at=31))
+    assert copy.keeper.bodies() == bodies(21, 31)
+
+
 async def test_a_service_that_was_loading_gets_its_early_start_again(copy: Copy) -> None:
     def is_loading_at_first(life: int, name: int) -> bool:
         if (life, name) == (1, 1):

@@ -61,7 +61,7 @@ def test_the_log_is_trimmed_once(ordering: MemoryOrdering, tmp_path: Path) -> No
 def test_no_log_is_cut_once_snapshots_are_known_to_lack_state(ordering: MemoryOrdering, tmp_path: Path) -> None:
     """A drill may have proven one by luck, before a read showed it."""
     one = trimmer(ordering, tmp_path, {})
-    one.keeps_log = lambda: True
+    one.doubts_snapshots = lambda: True
     one.look()
     assert ordering.base.slot == 0
 

@@ -6,16 +6,18 @@ ago; `reads` holds calls that stay off the log until their read barrier; `upstre
 `tunnels` ask it for WebSockets, which `relay` then carries; `service` is its process, `place` where that runs,
 `listeners` who of it listens, `processes` ends all that it has started, `heartbeat` tells whether it lives; `recovery`
 brings a dead or lagging copy back by its `starter`, and an `inquest` finds the command that it keeps dying after;
-`quorum_watch` knows whether a majority answers.
+`rebuilds` counts how often a copy differs, unless it may be `loading`; `quorum_watch` knows whether a majority answers.
 
 `majority` holds this copy to what the others answer: `agreement` compares digests of `answers`, which `peers` tell and
 a `kept_ledger` remembers; `notes` reads ahead what the replicas tell each other in the log, `rulings` set aside what
 can't be executed, and `letters` keep it; `halts` refuse all writes where copies differ, and `retrials` show whether
-they are equal again; `histories` find a copy that has parted in spite of all that.
+they are equal again; `histories` find a copy that has parted in spite of all that. `omissions` has the failed
+commands that a replay leaves out, and the `wrong_mark` remembers that a service with its own state has differed.
 
 `checkpoints` takes snapshots of the service through one of the `drivers`, `restore` begins with them; `transfer` says
 which to `download` from peers, in chunks that `chunk_requests` shares out; `drill` has a `stand_in` try them, and tells
 by the `difference` of states whether copies have parted; `trimming` drops the log they stand for. `wiring` connects
 them, as `options` say. `read_back` checks each restore, also by `samples` of reads; `misread` remembers a failed one.
+A `recheck` shows whether snapshots are why a copy was outvoted, and `grace` keeps the log while an export is new.
 Nothing here knows how the order comes about.
 """

@@ -219,7 +219,7 @@ class Applier:
             return True
         while self._todo and self.applied < index:
             turn = self._todo.popleft()
-            verdict = self._judge(turn)
+            verdict = self._verdict_on(turn)
             if turn.command is None or verdict.outcome is not None:
                 self._take(turn, verdict)
             else:
@@ -264,7 +264,7 @@ class Applier:
             turn = self._todo[0]
             if turn.index > min(self.majority.ahead.known, self.until):
                 return  # the notes in the log are not read that far, or an inquest has it rest
-            verdict = self._judge(turn)
+            verdict = self._verdict_on(turn)
             if self.holds or (self._sent and not self._may_follow(turn, verdict)):
                 return
             if verdict.outcome is None and turn.command and not self.majority.rulings.admit(turn.index):
@@ -335,7 +335,7 @@ class Applier:
         after = self._fetched_mark = Mark(before.commands + batch.size, before.log_bytes + len(batch.payload))
         return End(point, after.log_bytes, self.due(before, after), Membership.of(batch))
 
-    def _judge(self, turn: Turn) -> Verdict:
+    def _verdict_on(self, turn: Turn) -> Verdict:
         """Decide what is to be done about the command of a turn, given everything before it."""
         index, command = turn.index, turn.command
         if command is None:

@@ -214,7 +214,7 @@ class Drill:
                 "it found a difference, but a peer's snapshot is of another version", "have all replicas run the same"
             )
         self._tried = max(start.slot, last)  # after an older `start`, the same drill would be due again at once
-        self._judge(self.review(report, end), start, end, taken_by)
+        self._conclude(self.review(report, end), start, end, taken_by)
 
     async def _lay_out(self, start: Snapshot, end: Snapshot) -> None:
         """Give the drill its snapshots, and the failures between them."""
@@ -238,7 +238,7 @@ class Drill:
             after = part[-1].point
         return True
 
-    def _judge(self, report: DrillReport, start: Snapshot, end: Snapshot, taken_by: ReplicaId) -> None:
+    def _conclude(self, report: DrillReport, start: Snapshot, end: Snapshot, taken_by: ReplicaId) -> None:
         before = self._statistics.result
         parted = report.difference if report.result == "parted" else None
         why = report.why if parted is None else f"{parted}; the likely cause: {parted.cause}"

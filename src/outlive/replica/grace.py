@@ -1,4 +1,4 @@
-"""The grace period: no log is cut during the first commands of a new version of the service.
+"""The grace period: the log is kept during the first commands of a new version of the service, if the disk has room.
 
 A new export tends to forget something, and the first drill may pass all the same. It sees only a few commands, and no
 reads if snapshots are turned on over an old log. As long as the log is there, a mended export loses nothing.
@@ -9,6 +9,8 @@ often than it lasts would never cut its log.
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
@@ -26,6 +28,8 @@ FILE_NAME = "grace.json"
 class _Period(msgspec.Struct, frozen=True):
     export: str
     began: Mark
+    is_over: bool = False
+    """The mark can't tell that: it goes back with each rebuild."""
 
 
 class Grace:
@@ -40,22 +44,33 @@ class Grace:
         self._commands = commands
         try:
             kept = msgspec.json.decode(file.read_bytes(), type=_Period)
-            self._began = kept.began if kept.export == export else None
+            self._period = kept if kept.export == export else None
         except (OSError, msgspec.MsgspecError):  # then it begins anew, which costs only room
-            self._began = None
+            self._period = None
 
-    def begin(self, now: Mark) -> None:
-        """Have the period begin here, unless it has begun before."""
-        if self._began is None:
-            self._began = now
-            try:
-                replace_file(self._file, msgspec.json.encode(_Period(self._export, now)))
-            except OSError as error:
-                log.warning("can't be kept", file=str(self._file), why=error.strerror)
+    def lasts(self) -> bool:
+        """Say whether the period is still to come, or under way."""
+        return self._period is None or not self._period.is_over
 
-    def is_over(self, now: Mark) -> bool:
-        """Say whether the log may be cut."""
-        if (began := self._began) is None:
-            return False
-        commands, log_bytes = now.commands - began.commands, now.log_bytes - began.log_bytes
-        return commands >= self._commands or log_bytes >= limits.CHECKPOINT_BYTES
+    async def run(self, mark: Callable[[], Mark], is_ready: Callable[[], bool]) -> None:
+        """Follow the copy for ever; ends by being cancelled."""
+        while True:
+            self.advance(mark(), is_ready=is_ready())
+            await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
+
+    def advance(self, now: Mark, *, is_ready: bool) -> None:
+        """Begin or end the period, if its time has come."""
+        if (period := self._period) is None:
+            if is_ready:
+                self._keep(_Period(self._export, now))
+        elif not period.is_over:
+            commands, log_bytes = now.commands - period.began.commands, now.log_bytes - period.began.log_bytes
+            if commands >= self._commands or log_bytes >= limits.CHECKPOINT_BYTES:
+                self._keep(_Period(self._export, period.began, is_over=True))
+
+    def _keep(self, period: _Period) -> None:
+        self._period = period
+        try:
+            replace_file(self._file, msgspec.json.encode(period))
+        except OSError as error:
+            log.warning("can't be kept", file=str(self._file), why=error.strerror)

@@ -11,6 +11,8 @@ the loss. So it first gets an early start: the one it had, or the oldest since t
     it differs again        it differs there too        the snapshots are not the cause; `Rebuilds` goes on
     anything else           it agrees                   it serves, with a `warning`
 
+The log is kept by way of `misread`, which also has all copies start early after the drop. Without drills there is none.
+
 A refusal of what the others accepted has to come from one more early start, after the newest has agreed. Otherwise a
 lock that was released between two starts would stop all writes.
 
@@ -43,7 +45,7 @@ STARTS_MAX = 12
 ONCE_MORE = "its refusal may have passed by itself, so the early start is tried once more"
 _TRY_LATER = (408, 423, 425, 429)
 
-Stage = Literal["early", "came again", "went astray", "leaving"]
+Step = Literal["early", "came again", "went astray", "leaving"]
 """
     early          the next start is the early one, or the present one is
     came again     that has gone wrong at the same command, and in a like way; the newest snapshot is tried
@@ -62,7 +64,7 @@ class _Case(msgspec.Struct):
     """Of that service."""
     may_have_passed: bool
     """It was a refusal, and no start from the newest snapshot has agreed yet."""
-    stage: Stage = "early"
+    step: Step = "early"
     starts: int = 0
     """Of the service and of the sidecar, since the case was opened."""
 
@@ -77,6 +79,7 @@ class Recheck:
         self._majority = majority
         self._file = majority.directory / FILE_NAME
         self._case: _Case | None = None
+        """The file is the same, but for one that has blamed the snapshots: that stays until writes are refused."""
         self._last_opened_at: Index = 0
         """A command gets one case. Otherwise `Rebuilds` might never see it differ twice."""
         self._loop = asyncio.get_running_loop()
@@ -102,14 +105,14 @@ class Recheck:
     def close_if_agreed(self) -> None:
         """Draw the conclusion, if the service has got past the command."""
         case, restorer = self._case, self._restorer
-        if case is None or self._majority.agreement.confirmed < case.trouble.at or case.stage == "leaving":
+        if case is None or self._majority.agreement.confirmed < case.trouble.at or case.step == "leaving":
             return
         if (at := case.trouble.at) in self._majority.agreement.excuses:
             self._keep(None)
-        elif case.stage != "came again" or not restorer.has_restored_own() or restorer.restored_index >= at:
+        elif case.step != "came again" or not restorer.has_restored_own() or restorer.restored_index >= at:
             self._close(case, is_settled=restorer.restored_index <= case.restored_index)
         elif case.may_have_passed:
-            case.stage, case.may_have_passed = "leaving", False
+            case.step, case.may_have_passed = "leaving", False
             self._majority.on_rebuild(Trouble(at, ONCE_MORE))
         else:
             self._blame_snapshots(case.trouble)
@@ -122,9 +125,9 @@ class Recheck:
         if (case := self._case) is None:
             self._open(trouble)
         elif self._newest_may_help(case, trouble):
-            case.stage = "came again" if _is_alike(case.trouble, trouble) else "went astray"
+            case.step = "came again" if _is_alike(case.trouble, trouble) else "went astray"
             return True
-        elif case.stage != "came again" or trouble.at == case.trouble.at:
+        elif case.step != "came again" or trouble.at == case.trouble.at:
             self._close(case, is_settled=self._restorer.newest_index < trouble.at == case.trouble.at)
         elif not (case.may_have_passed or trouble.transient):
             self._blame_snapshots(case.trouble)  # the early start had got past this other command
@@ -132,8 +135,8 @@ class Recheck:
 
     def prepare_start(self) -> None:
         """Have the next start be an early one, until one has told something: the service may load, or be killed."""
-        if self._case is not None and self._case.stage in ("early", "leaving"):
-            self._case.stage = "early"
+        if self._case is not None and self._case.step in ("early", "leaving"):
+            self._case.step = "early"
             self._restorer.start_early(self._case.restored_index)
 
     def _open(self, trouble: Trouble) -> None:
@@ -151,7 +154,7 @@ class Recheck:
         except (OSError, msgspec.MsgspecError) as error:
             log.warning("can't be read", file=str(self._file), why=str(error))
             return
-        case.stage, case.may_have_passed = "early", case.trouble.transient
+        case.step, case.may_have_passed = "early", case.trouble.transient
         if case.version == self._restorer.version:
             self._count_start(case)
         else:
@@ -190,7 +193,7 @@ class Recheck:
             log.warning("this copy was outvoted, and has been restored since", what=self.warning)
 
     def _blame_snapshots(self, trouble: Trouble) -> None:
-        """Refuse writes: each further one may overwrite something. After the drop all copies start early."""
+        """Refuse writes: each further one may overwrite something."""
         self._case = None  # its file stays until the log has the result: see `watch`
         log.error("a snapshot leaves state out, and most copies have answered without it", index=trouble.at)
         self._restorer.on_state_missing(trouble.name)

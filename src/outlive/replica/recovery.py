@@ -11,7 +11,7 @@ Five parts keep count of cycles that come to nothing:
     `Recheck`       the starts after a difference; it may keep the next difference from `Rebuilds`
     `Rebuilds`      differences in a row, and the time that a service gets to load
     `Inquest`       ends with the same commands in question
-    `Restorer`      starts from one snapshot; not those lost to a request (`_blame_request`), or to loading (`_judge`)
+    `Restorer`      starts from one snapshot; not those lost to a request (`_blame_request`), or to loading
     the service     the pause before its next start; not longer for what a request is to blame for
 
 Starts that an inquest's trial ends do count against the snapshot. A faulty restore may be why the command is fatal, and
@@ -77,8 +77,6 @@ class Recovery:
         self.heartbeat: Heartbeat | None = None
         """Tells whether the service is silent while it has no command."""
         self.on_ready: Callable[[bool], None] = lambda ready: None
-        self.on_caught_up: Callable[[], None] = lambda: None
-        """Told that the copy is about to be ready."""
         self.on_single_use: Callable[[], None] = lambda: None
         """Told that a call has taken others down with its connection, so that each needs its own."""
         self.on_service_failed: Callable[[], None] = lambda: None
@@ -193,9 +191,11 @@ class Recovery:
     async def _start_service(self) -> None:
         """Return once a service stands at a known index, and has had its time to load."""
         pause = limits.BACKOFF_SECONDS_MIN
-        if self.recheck is not None:
-            self.recheck.prepare_start()
-        while not await self.starter.start():
+        while True:
+            if self.recheck is not None:
+                self.recheck.prepare_start()
+            if await self.starter.start():
+                break
             await asyncio.sleep(pause)
             pause = min(2 * pause, limits.BACKOFF_SECONDS_MAX)
         with contextlib.suppress(TimeoutError):
@@ -250,7 +250,7 @@ class Recovery:
             for task in done:
                 task.result()
             if differing.done():
-                why = self._judge(differing.result())
+                why = self._count_difference(differing.result())
             elif overtaken.done():
                 why = "a snapshot leads further"
             elif failing.done():
@@ -274,7 +274,7 @@ class Recovery:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _judge(self, trouble: Trouble) -> str:
+    def _count_difference(self, trouble: Trouble) -> str:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
         if self.recheck is not None and self.recheck.take(trouble):
             return f"{trouble.command}: {trouble.why}; {NEWEST_IS_NEXT}"
@@ -311,7 +311,6 @@ class Recovery:
                 self._restorer.note_ready(self._majority.agreement.excuses)
             if self.recheck is not None:
                 self.recheck.close_if_agreed()  # now, so that no status says ready without the result
-            self.on_caught_up()
             self._awake_at = self._loop.time()
             self._enter("ready")
             await self._fallen_behind()

@@ -14,7 +14,11 @@ There are four ways to an earlier start. Each has the store doubt the snapshot, 
     the service does not show the snapshot's state         `confirm`   see the table there
     a command keeps getting a wrong answer after it        `go_back`   once the earlier start has given the right one
 
-`start_early` doubts none, and holds for one start only: see `recheck`.
+`start_early` doubts none, and holds for one start only (see `recheck`). It is the counterpart of `go_back`:
+
+                     the snapshot lacks state, and was given to    the agreed answer is    what follows
+    `go_back`        this copy, which is outvoted since then       right                   it serves from before that
+    `start_early`    most of the others, which outvote this one    wrong                   all writes are refused
 """
 
 from __future__ import annotations
@@ -63,8 +67,8 @@ class Doubt(NamedTuple):
     """The version that took the snapshot is known to leave state out."""
 
 
-class _WrongAnswer(NamedTuple):
-    """A command that kept getting a wrong answer, and the newest snapshot after which it did."""
+class _Detour(NamedTuple):
+    """Why an earlier start is tried: a command kept getting a wrong answer after this snapshot, the newest such."""
 
     snapshot: Snapshot
     command: Index
@@ -123,8 +127,8 @@ class Restorer:
         """Those that took the snapshots which were given up."""
         self._restored: Snapshot | None = None
         """What the present service was given."""
-        self._wrong_answer: _WrongAnswer | None = None
-        """Why an earlier start is being tried, from `go_back` until `note_ready`."""
+        self._detour: _Detour | None = None
+        """From `go_back` until `note_ready`."""
         self._all_failed = False
         """Every snapshot here was given up in this start, so an earlier one is no way out."""
         self._restores: Counter[bytes] = Counter()
@@ -272,16 +276,16 @@ class Restorer:
         snapshot = self._restored
         is_own = self.has_restored_own()
         if snapshot and is_own and not self._store.is_proven(snapshot.hash) and self._can_start_before(snapshot):
-            self._wrong_answer = self._wrong_answer or _WrongAnswer(snapshot, command, request)
+            self._detour = self._detour or _Detour(snapshot, command, request)
             self._store.doubt(snapshot)
             return True
-        self._wrong_answer = None
+        self._detour = None
         return False
 
     def note_ready(self, excused: Excuses) -> None:
         """Learn that the copy has given the agreed answers. If that took an earlier start, the snapshot is to blame."""
         self.reset_counts()
-        wrong, self._wrong_answer = self._wrong_answer, None
+        wrong, self._detour = self._detour, None
         if wrong is not None and wrong.command not in excused:
             why = LACKS_STATE % wrong.request
             log.error("a snapshot leaves state out", index=wrong.snapshot.index, why=why)

@@ -6,6 +6,11 @@ may be good for nothing, even if a later one was proven: its state may have been
 Another must be here that is no older, in case either is damaged. That leaves one to about six distances between
 checkpoints, and without drills one to two. Members that are heard hold it back to their own newest snapshot, so that a
 damaged record of theirs is still in somebody's log. Others hold nothing back, and may have to come back by a snapshot.
+
+    nothing is cut while                                  as told by           even if the disk is low
+    a restored service has answered wrongly (`misread`)   `doubts_snapshots`   yes
+    any replica has a `recheck` open                      `doubts_snapshots`   yes
+    the version is new (`grace`)                          `is_in_grace`        no
 """
 
 from __future__ import annotations
@@ -46,10 +51,10 @@ class Trimmer:
         point: Callable[[], Slot],
         live: Callable[[], Mapping[ReplicaId, Slot]],
     ) -> None:
-        self.keeps_log: Callable[[], bool] = lambda: False
+        self.doubts_snapshots: Callable[[], bool] = lambda: False
         """Whether all snapshots may lack state, even those that a drill has proven. Then only the log leads to it."""
         self.is_in_grace: Callable[[], bool] = lambda: False
-        """Whether the version is too new to tell (see `grace`). That alone is no reason to let a disk fill up."""
+        """Whether the version is too new to tell."""
         self._ordering = ordering
         self._store = store
         self._point = point
@@ -69,7 +74,7 @@ class Trimmer:
 
     def look(self) -> None:
         """Trim what may be trimmed now, and warn if the log has become long all the same."""
-        waits = self.keeps_log() or (self.is_in_grace() and self._ordering.writable)
+        waits = self.doubts_snapshots() or (self.is_in_grace() and self._ordering.writable)
         if self._store is not None and not waits:
             live = self._live()
             others = [live[member] for member in self._ordering.membership.members if member in live]

@@ -24,7 +24,6 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Recheck       snapshots that lack state            ReadBack, and Majority, which has Rulings refuse all writes
     Reads         a read that went well                Samples, which Checkpoints and Transfer ask
     Recovery      a service that ends or hangs         FatalReads, which may hold samples back
-    Recovery      a copy that has caught up            Grace, which begins then
     Checkpoints   a snapshot taken                     Drill
     Drill         copies that hold different states    Majority, which has Rulings refuse all writes
     Transfer      a snapshot that leads further        Recovery
@@ -130,6 +129,7 @@ class Copy:
         self.transfer: Transfer | None = None
         self.drill: Drill | None = None
         self._restorer: Restorer | None = None
+        self._grace = saving and saving.grace
         if saving is None:
             mesh.subscribe(Channel.STATE, lambda sender, payload: None)  # a peer's settings may differ
             self.trimmer = Trimmer(ordering, None, lambda: applier.point, dict)
@@ -150,9 +150,6 @@ class Copy:
             self.transfer.on_overtaken = self.recovery.starter.begin_again
             if self.recovery.recheck is not None:
                 self.transfer.keeps_log = self.recovery.recheck.needs_log
-            if saving is not None and (grace := saving.grace) is not None:
-                self.recovery.on_caught_up = lambda: grace.begin(applier.mark)
-                self.trimmer.is_in_grace = self.transfer.is_in_grace = lambda: not grace.is_over(applier.mark)
         self.desk = AnswerDesk(ordering, applier, reads, self.tunnels, self.recovery, world, observe)
         others = MeshChannel(mesh, Channel.READS)
         self._one_copy = OneCopy(options.me, others, majority, reads, lambda: self.recovery.ready, new_id)
@@ -164,7 +161,7 @@ class Copy:
     ) -> Trimmer:
         """Build the parts that take, fetch, try and restore snapshots; return what trims the log behind them."""
         ordering, majority, applier = self._ordering, self.majority, self.applier
-        store, driver, schedule, drills, read_back, version, _ = saving
+        store, driver, schedule, drills, read_back, version, grace = saving
         majority.rulings.on_snapshots_invalid = functools.partial(self._drop_snapshots, store)
         majority.on_drop_unproven = functools.partial(self._drop_unproven, store)
         channel = MeshChannel(mesh, Channel.STATE)
@@ -192,7 +189,9 @@ class Copy:
                 parted.last, f"their state at {parted.where} ({parted.cause})", parted.equal_until
             )
         trimmer = Trimmer(ordering, store, lambda: applier.point, transfer.live)
-        trimmer.keeps_log = lambda: transfer.is_log_wanted() or bool(read_back and read_back.misread.found)
+        trimmer.doubts_snapshots = lambda: transfer.is_log_wanted() or bool(read_back and read_back.misread.found)
+        if grace is not None:
+            trimmer.is_in_grace = transfer.is_in_grace = grace.lasts
         return trimmer
 
     @property
@@ -230,6 +229,8 @@ class Copy:
     def duties(self) -> list[Coroutine[Any, Any, None]]:
         """Return what goes on until the end."""
         more = [part.run() for part in (self.transfer, self.drill) if part is not None]
+        if self._grace is not None:
+            more.append(self._grace.run(lambda: self.applier.mark, lambda: self.recovery.ready))
         comparing = self.majority.histories.run(self._history_channel)
         return [self.recovery.run(), self.heartbeat.run(), self.trimmer.run(), comparing, self._one_copy.run(), *more]
 
