@@ -39,6 +39,15 @@ def test_a_second_run_is_refused_by_the_pid_of_the_first(tmp_path: Path) -> None
     second.release()
 
 
+def test_a_run_that_has_gone_back_to_an_earlier_version_is_named(tmp_path: Path) -> None:
+    (tmp_path / "before-1").mkdir()
+    earlier = RunDirectory(tmp_path / "before-2")
+    earlier.claim()
+    with pytest.raises(NetworkRefused, match=r"add --data-dir .*/before-2"):
+        RunDirectory(tmp_path).living()
+    earlier.release()
+
+
 def test_a_living_run_can_be_found_and_a_stale_record_is_ignored(tmp_path: Path) -> None:
     directory, asking = RunDirectory(tmp_path), RunDirectory(tmp_path)
     with pytest.raises(NetworkRefused, match="no run is going on"):

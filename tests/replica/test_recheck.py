@@ -109,7 +109,8 @@ async def test_a_refusal_of_the_first_command_may_come_of_loading(copy: Copy) ->
     assert (copy.keeper.bodies(), warning(copy)) == (bodies(21, LAST), "")
 
 
-async def test_a_snapshot_that_closes_a_gap_comes_before_an_early_start(copy: Copy) -> None:
+async def test_a_snapshot_that_closes_a_gap_comes_before_an_early_start(tmp_path: Path) -> None:
+    copy = Copy(1, tmp_path, Mesh())
     beyond = made(copy.store, 40)
     copy.restorer.start_early(0)
     assert await copy.restorer.newest() is beyond
@@ -252,12 +253,13 @@ async def test_another_version_only_warns_of_the_case(copy: Copy) -> None:
     assert (later.needs_log(), later.warning) == (False, "command 26 (POST /items): the body")
 
 
-async def test_an_early_start_waits_for_a_log_that_is_coming(copy: Copy) -> None:
+async def test_an_early_start_waits_for_a_log_that_is_coming(tmp_path: Path) -> None:
     """After a kill, the disk does not know that the last slots are chosen."""
-    made(copy.store, LAST + 1)
-    copy.restorer.log_is_coming = lambda: copy.ordering.status().point <= LAST
+    copy = Copy(1, tmp_path, Mesh())
+    made(copy.store, 1)
+    copy.restorer.log_is_coming = lambda: not copy.ordering.status().point
     copy.restorer.start_early(0)
-    asyncio.get_running_loop().call_soon(copy.deliver, LAST + 1)
+    asyncio.get_running_loop().call_soon(copy.deliver, 1)
     assert await copy.restorer.newest() is None
 
 

@@ -210,7 +210,7 @@ async def test_a_503_is_believed_of_a_service_that_has_said_it_is_ready(drilled:
     assert len(drilled.process.lives) == 2
 
 
-@pytest.mark.parametrize("stored", [Outcome(500, b"", b"busy"), Outcome(504, b"", b"busy"), FAILED_BEFORE])
+@pytest.mark.parametrize("stored", [*(Outcome(status, b"", b"busy") for status in (500, 502, 504)), FAILED_BEFORE])
 async def test_what_failed_at_living_copies_for_a_moment_is_left_out(drilled: Drilled, stored: Outcome) -> None:
     """The 10th failed for a moment. The 11th always does, and not before it is kept."""
     drilled.service.fail_late_at(11)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from pathlib import Path
 
 import pytest
 from tests.e2e.harness import Client, PersistentClient
@@ -27,6 +28,20 @@ def test_two_exceptions_cost_others_nothing(services: Services) -> None:
         return others == [first] * 2 and sorted(first) == sorted(load.answered)
 
     kill_in_turn(guestbook, equal_and_complete)
+
+
+def test_an_exception_that_passes_shifts_no_later_id(services: Services, tmp_path: Path) -> None:
+    """A replay would execute the request that got 502, and give it the id of the next one."""
+    guestbook = services.start((sys.executable, "guestbook.py", "{port}"), project=services.project("guestbook.py"))
+    (lock := tmp_path / "lock").touch()
+    with Client(guestbook.urls()[0]) as client:
+        assert client.ask("POST", "/", b'"failed"', X_Lock=str(lock)).code == "bad_upstream"
+        guestbook.settled()
+        lock.unlink()
+        assert client.ask("POST", "/", b'"kept"').body == b"1"
+    kill_in_turn(guestbook, lambda: states(guestbook, "/") == [["kept"]] * 3)
+    with PersistentClient(guestbook.urls()) as client:
+        assert client.write("/", "next").body == b"2"
 
 
 def test_a_body_that_is_not_read_spoils_no_other_write(services: Services) -> None:

@@ -496,10 +496,10 @@ class RunDirectory:
             raise Misuse(
                 f"this verb is for `outlive run` - {self.path}", "on a host, use systemctl or kubectl for that"
             )
-        raise NetworkRefused(
-            f"no run is going on - {self.path}",
-            "start one with `outlive run`, or name its --data-dir; on a server, go to /etc/outlive/NAME",
-        )
+        hint = "start one with `outlive run`, or name its --data-dir; on a server, go to /etc/outlive/NAME"
+        if held := next((path for path in self.path.glob("before-*") if RunDirectory(path).is_held()), None):
+            hint = f"an earlier version runs: add --data-dir {held}"
+        raise NetworkRefused(f"no run is going on - {self.path}", hint)
 
     def is_starting(self) -> bool:
         """Whether a supervisor lives here that can't be asked anything yet."""

@@ -226,9 +226,14 @@ def makes_good(agreed: int, ours: int) -> bool:
     An agreed 4xx is not made good: it tells of the state, not of the moment. Nor does another 5xx make it good, which
     may be this copy's own: left out for that, a command would lack here what it changed at the others before it failed.
     An agreed 503 is the exception. A service that was unavailable did not come as far as the error.
-    An agreed 502 is never made good: it may stand for an answer that was cut off after all was done.
+    An agreed 502 is not made good either: it may stand for an answer that was cut off after all was done.
     """
     return agreed != 502 and (ours < 500 <= agreed or (agreed == 503 and ours != 503))
+
+
+def may_make_good(agreed: int, ours: int) -> bool:
+    """Say whether an `agreed` 502 gets a proper answer now. Only what follows can tell whether it had an effect."""
+    return agreed == 502 and 0 < ours < 500
 
 
 def excused(digests: bytes, *, lost: bool) -> bytes:

@@ -263,7 +263,8 @@ class Majority:
             self._prepare_for_crash(index, answer)
 
     def _hold_until_agreed(self, answered: Answered) -> None:
-        while self._open and self._open[0].at <= self.agreement.agreed:
+        # A copy that differs may execute on, and then has to name the request.
+        while self._open and self._open[0].at <= self.agreement.agreed and not self.agreement.differs:
             self._open.popleft()
         if len(self._open) < limits.ANSWERS_OPEN_MAX:
             self._open.append(answered)

@@ -33,7 +33,7 @@ from outlive import limits
 from outlive.consensus.core import Change
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered, OrderingStatus
-from outlive.replica.answers import AnswerDigest, makes_good, without_fields
+from outlive.replica.answers import AnswerDigest, makes_good, may_make_good, without_fields
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applied, Applier
 from outlive.replica.difference import Difference, first_difference
 from outlive.replica.drivers import StateDriver
@@ -409,6 +409,7 @@ async def _like_living(
         a command failed here, and not there      try again: only a failure that comes twice in a row is believed
         a command failed there, and not here      after that: leave it out, if the state `differs`
         it got 503 there, and another 5xx here    the same
+        it got 502 there, and no 5xx here         the same, but last: its answer may only have broken off
         it got 503 there, and no answer here      the stand-in does not get there, and the drill fails
 
     A living copy is rebuilt in the same cases. Otherwise one locked file would stop all writes. A stand-in is no voter
@@ -421,7 +422,9 @@ async def _like_living(
         failed_before, failed_here = failed_here, _worse(replay.outcomes, living)
         if not failed_here <= failed_before:
             continue
-        made_good = {at for at in living if makes_good(_status(living, at), _status(replay.outcomes, at))} - left_out
+        statuses = [(at, _status(living, at), _status(replay.outcomes, at)) for at in living if at not in left_out]
+        made_good = {at for at, there, here in statuses if makes_good(there, here)}
+        made_good = made_good or {at for at, there, here in statuses if may_make_good(there, here)}
         if not (made_good and differs(replay.state)):
             return replay
         left_out |= choose({at: _status(living, at) for at in made_good}, (_status(living, at) for at in left_out))

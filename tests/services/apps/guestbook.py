@@ -1,9 +1,11 @@
 """Lines in memory, on the standard library's own server; a body that is not JSON is an exception there.
+So is a POST while the file that its `X-Lock` names is there.
 
 python guestbook.py PORT [HTTP/1.1]
 """
 
 import json
+import os
 import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -20,6 +22,8 @@ class Handler(BaseHTTPRequestHandler):
         self.answer(200, entries)
 
     def do_POST(self):
+        if os.path.exists(self.headers.get("X-Lock", "")):
+            raise OSError("locked")
         entries.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
         self.answer(201, len(entries))
 
