@@ -44,26 +44,6 @@ def test_what_fails_in_another_way_is_tried_once_more(agreed: int, ours: int) ->
     assert [replay(omissions, {1: (agreed, ours)}) for _ in range(2)] == [[], [1]]
 
 
-@pytest.mark.parametrize(
-    ("later", "left_out"), [((201, 201), []), ((201, 409), [1]), ((404, 200), [1]), ((201, 500), []), ((500, 503), [])]
-)
-def test_a_502_is_left_out_only_if_a_later_answer_goes_wrong(later: tuple[int, int], left_out: list[Index]) -> None:
-    assert replay(Omissions(), {1: (502, 201), 2: later}) == left_out
-
-
-def test_a_502_is_not_left_out_for_what_may_come_of_another_failure() -> None:
-    omissions, statuses = Omissions(), {1: (502, 201), 2: (500, 201), 3: (201, 409)}
-    assert [replay(omissions, statuses) for _ in range(2)] == [[2], [1, 2]]
-
-
-def test_a_502_counts_against_the_copy_unless_the_next_replay_goes_otherwise() -> None:
-    omissions = Omissions()
-    omissions.note_answer(1, answer(201), answer(502), excused=False)
-    assert (omissions.may_leave_out(1), omissions.has_found(1)) == (True, False)
-    omissions.note_answer(2, answer(201), answer(500), excused=False)
-    assert omissions.has_found(1)
-
-
 def test_a_503_here_is_never_a_reason() -> None:
     """This copy may be loading."""
     omissions = Omissions()

@@ -570,7 +570,7 @@ class Agreement:
             return
         self._differs_at = difference.at
         self._note_answer(*difference)
-        if self.omissions.may_leave_out(difference.at) and self.executed < self.agreed:
+        if self.omissions.needs_later_answers(difference.at) and self.executed < self.agreed:
             self._scanning = difference, self.agreed
             self.on_wrong_past(difference.at)  # the sidecar may die before the rebuild
         else:

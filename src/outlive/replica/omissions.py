@@ -14,8 +14,7 @@ Not all of them can be left out at once, for one failure may have come of anothe
 Had 8 been left out together with 7, this copy would lack the counted try. So only 7 is, and 8 is judged by the next
 replay. 9 need not wait, since a service that answers 503 has changed nothing. `choose` has the whole rule.
 
-A 502 may stand for an answer that broke off after all was done. So it is left out only if a later command gets a wrong
-answer once it is executed: it has taken that one's id, say. Without such a sign nobody can tell, and the copy differs.
+A 502 has rules of its own (`bad_gateways`). Failures after one that is in doubt wait, too.
 
 Nothing here is on disk: a replay finds it again. A `contract` service that can't be emptied has no second replay. It
 is spared the failures that it has seen itself, without a try (`Starter._leave_out_failures`).
@@ -34,12 +33,11 @@ from outlive.replica.answers import (
     SAID_503,
     UNKNOWN,
     is_made_good,
-    matching_count,
     may_have_failed,
-    may_make_good,
     status_of,
     surely_failed,
 )
+from outlive.replica.bad_gateways import BadGateways
 from outlive.types import Index
 
 log = structlog.get_logger(room="replica")
@@ -75,11 +73,10 @@ class Omissions:
     def __init__(self) -> None:
         self.chosen_by_drill: frozenset[Index] = frozenset()
         """Only in a stand-in, which has no agreed answers to go by: the drill decides for it."""
+        self.bad_gateways = BadGateways()
         self._found: dict[Index, Finding] = {}
         self._found_before: set[Index] = set()
         """Findings that may have been accidents, and were given one more replay."""
-        self._in_doubt: set[Index] = set()
-        """Agreed 502s that got a proper answer in this replay, before its first finding."""
         self._left_out: dict[Index, int] = {}
         """With the status of the failure."""
 
@@ -91,7 +88,8 @@ class Omissions:
         """
         if index in self.chosen_by_drill:
             return SAID_503  # any failure will do: a drill compares no status of a failure
-        return agreed if self._left_out.get(index) == status_of(agreed) else b""
+        status = 502 if self.bad_gateways.is_left_out(index) else self._left_out.get(index)
+        return agreed if status == status_of(agreed) else b""
 
     def note_answer(self, index: Index, ours: bytes, agreed: bytes, *, excused: bool) -> None:
         """Take what this copy answered to a command that has an answer on record.
@@ -102,43 +100,38 @@ class Omissions:
         5xx, but not 502            success                yes
         5xx, but not 502            4xx                    the second time
         503                         another 5xx            the second time
-        502                         success or 4xx         if a later answer is wrong, and neither is a 5xx
         a failure that is excused   any other status       yes, or only some copies would execute it
         anything else               anything               no: this copy differs
         """
         if ours in (UNKNOWN, NOT_EXECUTED):
             return
         status = status_of(agreed)
+        self.bad_gateways.note_answer(index, ours, agreed)
         if ours == agreed:
             self._found_before.discard(index)
+        elif self.bad_gateways.doubted:
+            return
         elif is_made_good(agreed, ours):
             self._found[index] = Finding(status, may_be_accident=may_have_failed(ours))
         elif excused and surely_failed(agreed) and status_of(ours) != status:
             self._found[index] = Finding(status, may_be_accident=False)
-        elif not self._found:  # else a wrong answer may come of that finding
-            self._weigh_502s(index, ours, agreed)
-
-    def _weigh_502s(self, index: Index, ours: bytes, agreed: bytes) -> None:
-        if may_make_good(status_of(agreed), status_of(ours)):
-            self._in_doubt.add(index)
-        elif max(status_of(agreed), status_of(ours)) < 500 and not matching_count(ours, agreed):
-            self._found = dict.fromkeys(self._in_doubt, Finding(502, may_be_accident=False))
 
     def note_no_answer(self, index: Index) -> None:
         """Learn that the service ended or hung at an agreed 503. It is left out the second time."""
         self._found[index] = Finding(503, may_be_accident=True)
 
-    def may_leave_out(self, index: Index) -> bool:
-        """Say whether a later replay may do without this command, depending on how the present one goes on."""
-        return index in self._found or index in self._in_doubt
-
     def has_found(self, index: Index) -> bool:
-        """Say whether, besides, the present replay has a finding, so that the next one will go otherwise."""
-        return bool(self._found) and self.may_leave_out(index)
+        """Say whether the present replay has a finding at this command, so that a later one may leave it out."""
+        return index in self._found
+
+    def needs_later_answers(self, index: Index) -> bool:
+        """Say whether a copy that is wrong at this command should execute on."""
+        return self.has_found(index) or index == self.bad_gateways.doubted
 
     def restart(self, start: Index) -> None:
         """Decide on the findings of the last replay. The next one begins after the command at `start`."""
-        found, self._found, self._in_doubt = self._found, {}, set()
+        self.bad_gateways.restart()
+        found, self._found = self._found, {}
         statuses = {index: finding.agreed_status for index, finding in found.items()}
         for index in sorted(choose(statuses, (status for at, status in self._left_out.items() if at > start))):
             if found[index].may_be_accident and index not in self._found_before:

@@ -278,7 +278,7 @@ class Recovery:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
         if self.recheck is not None and self.recheck.take(trouble):
             return f"{trouble.command}: {trouble.why}; {NEWEST_IS_NEXT}"
-        if trouble.blame == "request":
+        if trouble.blame == "request" or self._majority.agreement.omissions.bad_gateways.has_sign(trouble.at):
             self._blame_request()
         elif trouble.status == 503 and self._rebuilds.pause < limits.LOADING_SECONDS_MAX:
             # Or a sound snapshot is given up before the service had its time to load. A 500 may come of the snapshot.
