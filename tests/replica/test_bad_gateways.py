@@ -66,12 +66,26 @@ async def test_so_they_are_after_a_snapshot_and_that_is_not_blamed(copy: Copy, p
     assert (copy.keeper.kept, copy.majority.rulings.unable, blamed) == ([*bodies(1, 11), b"17"], {}, [])
 
 
-async def test_so_is_one_whose_retry_fails_after_it(copy: Copy) -> None:
-    def with_duplicates(name: int) -> int:
-        return 500 if name == 3 and b"2" in copy.keeper.kept else 200
+@pytest.mark.parametrize("duplicate", [409, 500])
+async def test_so_are_tries_of_a_request_whose_last_one_has_succeeded(copy: Copy, duplicate: int) -> None:
+    await replay(copy, 3, lambda name: 502 if name < 3 else 200, lambda name: duplicate if copy.keeper.kept else 200)
+    assert (copy.keeper.kept, copy.majority.rulings.unable) == ([b"3"], {})
 
-    await replay(copy, 3, lambda name: 502 if name == 2 else 200, with_duplicates)
-    assert (copy.keeper.kept, copy.majority.rulings.unable) == ([b"1", b"3"], {})
+
+async def test_so_is_one_before_another_failure_that_has_passed(copy: Copy) -> None:
+    await replay(copy, 3, lambda name: (502, 500, 200)[name - 1], lambda name: 204 if name == 2 else 200)
+    assert (copy.keeper.kept, copy.majority.rulings.unable) == ([b"3"], {})
+
+
+@pytest.mark.parametrize("last", [2, 3])
+async def test_one_that_had_its_effect_is_not_left_out_for_such_a_failure(copy: Copy, last: int) -> None:
+    def broken_off(name: int) -> int:
+        copy.keeper.kept += [b"1"] if name == 1 else []
+        return (502, 500, 200)[name - 1]
+
+    await replay(copy, last, broken_off, lambda name: 200)
+    assert [note.index for note in copy.majority.rulings.unable.values()] == [1]
+    assert not copy.majority.agreement.left_out(1)
 
 
 async def test_without_a_later_wrong_answer_writes_are_refused(copy: Copy) -> None:
