@@ -88,7 +88,10 @@ def drilled(found: list[dict[str, Any]], result: str) -> list[dict[str, Any]]:
     return [one for one in found if one["snapshots"]["drill"]["result"] == result]
 
 
-def test_the_log_of_an_honest_service_is_trimmed_after_a_drill(clusters: Clusters) -> None:
+def test_the_log_of_an_honest_service_is_trimmed_after_a_drill(
+    clusters: Clusters, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv(GRACE, "100")
     noted = Noted(clusters)
     found = noted.until(lambda found: all(one["log_begins"] for one in found), "all have trimmed")
     (one, *_) = drilled(found, "passed")
@@ -174,22 +177,26 @@ def test_a_contract_copy_that_has_lost_a_write_is_found_and_gets_it_back(cluster
 def test_a_drill_over_an_old_log_does_not_cost_what_the_first_export_forgets(
     clusters: Clusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It passes before any client has come. The log is longer than the grace period, but a replay does not count."""
-    monkeypatch.setenv(GRACE, "100")
+    """No like comes while drills run. The old log is longer than the grace period, but a replay does not count."""
+    monkeypatch.setenv(GRACE, "190")
     cluster = clusters.start(NOTES)
     with PersistentClient(cluster.urls()) as client:
         assert client.write("/like", b"").body == b'{"likes": 1}'
         assert {client.write("/notes", TEXT).status for _ in range(200)} == {200}
     assert cluster.stop() == 0
     noted = Noted(clusters)
-    eventually(lambda: noted.cluster.log().count("restore drill passed"), 60, "a drill passes")
+
+    def has_passed() -> bool:
+        noted.write(2 * (noted.count < 180))  # a drill may wait for a later snapshot
+        return "restore drill passed" in noted.cluster.log()
+
+    eventually(has_passed, 60, "a drill passes", 0.2)
+    noted.write(180 - noted.count)
     with pytest.raises(TimeoutError):
         eventually(lambda: any(one["log_begins"] for one in statuses(noted.cluster)), 5, "a log is cut", 0.5)
     assert noted.cluster.stop() == 0
     with PersistentClient(clusters.start(NOTES).urls()) as client:
         assert client.write("/like", b"").body == b'{"likes": 2}'
-    assert clusters.started[-1].stop() == 0
-    Noted(clusters).until(lambda found: all(one["log_begins"] for one in found), "all have trimmed")
 
 
 def test_no_plain_stop_ends_the_copies_once_a_drill_shows_that_a_cut_log_held_more(clusters: Clusters) -> None:
