@@ -479,9 +479,7 @@ class Recovery:
         self._applier.stop()
         if first <= self._majority.agreement.agreed:
             self._agreed_got_no_answer(first, last, alone=alone)
-        elif (
-            self._majority.loading.has_served
-        ):  # else it may end at any request, because of its snapshot or of its start
+        elif self._majority.loading.has_served:  # else its snapshot or its start may make it end at any request
             self._blame_request()
         self._look_into(Interrupted(first, last, cause, alone))
 
