@@ -94,6 +94,14 @@ async def test_without_a_later_wrong_answer_writes_are_refused(copy: Copy) -> No
     assert (note.index, note.undone, note.request.split()[0]) == (2, False, b"POST")
 
 
+async def test_an_accident_in_the_last_replay_does_not_keep_the_copy_away(copy: Copy) -> None:
+    def has_an_accident(name: int) -> int:
+        return 204 if name == 2 else 502 if (name, len(copy.process.lives)) == (3, 3) else 200
+
+    await replay(copy, 3, lambda name: 502 if name == 2 else 200, has_an_accident)
+    assert [(note.index, note.undone) for note in copy.majority.rulings.unable.values()] == [(2, False)]
+
+
 async def test_one_that_was_not_the_cause_is_put_back_and_the_copy_stays_away(copy: Copy) -> None:
     """Command 1 stands for an update that took effect, and whose answer broke off."""
     await replay(copy, 3, lambda name: 502 if name < 3 else 200, lambda name: 204 if name == 1 else 200)

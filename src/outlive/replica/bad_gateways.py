@@ -9,6 +9,7 @@ just one more failure which has passed. That is the *sign*:
     8  create     201, id 2    201, id 3    201, id 2
 
     there is no sign                              the copy differs, and writes are refused
+    the replay before had none                    it may be an accident, so there is one more replay
     two replays in a row go alike up to the sign  7 is left out, but only in place of giving the copy up (`rebuilds`)
     without 7, the rest goes just as with it      7 is put back, for it was not the cause; the copy stays away
     without 7, and no failure is left to blame,   the same
@@ -33,6 +34,7 @@ class BadGateways:
         self.doubted: Index = 0
         """The first difference of this replay, if it is such a 502."""
         self._sign: Index = 0
+        self._had_sign = False
         self._trail: Trail = {}
         self._last_trail: Trail = {}
         self._left_out: dict[Index, Trail] = {}
@@ -54,6 +56,10 @@ class BadGateways:
         """Say whether this is such a 502, and a later answer has gone wrong: an acknowledged write may be at stake."""
         return index == self.doubted and self._sign > 0
 
+    def has_new_sign(self, index: Index) -> bool:
+        """The same, and the replay before had none."""
+        return self.has_sign(index) and not self._had_sign
+
     def try_without(self, index: Index) -> bool:
         """Leave a command out from now on, if there is reason to; return whether there was."""
         if not self.has_sign(index) or self._trail != self._last_trail or index in self._put_back:
@@ -68,6 +74,7 @@ class BadGateways:
     def restart(self) -> None:
         """Draw the conclusions from the last replay, before the next."""
         self._put_back |= {index for index, trail in self._left_out.items() if self._was_no_cure(index, trail)}
+        self._had_sign = self._sign > 0
         self._last_trail, self._trail, self.doubted, self._sign = self._trail, {}, 0, 0
 
     def _was_no_cure(self, index: Index, trail: Trail) -> bool:

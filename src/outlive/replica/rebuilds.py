@@ -85,6 +85,8 @@ class Rebuilds:
     def _last_resort(self, trouble: Trouble) -> str:
         if self._goes_back(trouble):
             return f"{trouble.why}; {EARLIER_START}"
+        if self._bad_gateways.has_new_sign(trouble.at):
+            return trouble.why
         if self._bad_gateways.try_without(trouble.at):
             self._in_a_row = self._repeated_at = 0  # the next 502 gets its two replays, too
             return f"{trouble.why}; {WITHOUT_IT}"
