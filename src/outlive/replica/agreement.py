@@ -470,9 +470,8 @@ class Agreement:
         if not digests and len(answers) > 1 and (alike := largest_side(answers)):
             self._report_if_split(first, told, missing=electorate.majority - alike)
         if digests and voters_changed and self._may_contradict(first, digests):
-            if (
-                self._time_dispute(first) >= limits.SNAPSHOT_HEARD_SECONDS
-            ):  # as a rule, a voter's answer is just on its way
+            # As a rule, a voter's answer is just on its way.
+            if self._time_dispute(first) >= limits.SNAPSHOT_HEARD_SECONDS:
                 self.on_split(first)
             return b""
         return digests
