@@ -9,6 +9,8 @@ import uvloop
 from tests.replica.parts import TinyService
 
 from outlive.protocols.fields import HttpLimits
+from outlive.replica import majority
+from outlive.replica.rulings import Rulings
 from outlive.replica.upstream import Upstream
 
 ASYNCIO: Mapping[str, Callable[[], asyncio.AbstractEventLoop]] = {"asyncio": asyncio.new_event_loop}
@@ -29,6 +31,21 @@ async def nothing_unhandled() -> AsyncIterator[None]:
     asyncio.get_running_loop().set_exception_handler(lambda _, context: raised.append(context))
     yield
     assert raised == []
+
+
+@pytest.fixture(autouse=True)
+async def rulings_closed(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[None]:
+    """Stop each sweep before the loop shuts down. A save that it begins then never runs, and fails some later test."""
+    made: list[Rulings] = []
+
+    def noted(*args: Any) -> Rulings:
+        made.append(Rulings(*args))
+        return made[-1]
+
+    monkeypatch.setattr(majority, "Rulings", noted)
+    yield
+    for rulings in made:
+        rulings.close()
 
 
 @pytest.fixture
