@@ -13,11 +13,12 @@ to the end of what is agreed, without telling anybody. That finds all such comma
 rebuilds to leave them out. `excuses` has the answers of which only the status counts. The table "A copy that
 differs" in ARCHITECTURE.md has all cases.
 
-An agreed answer never changes, unless an operator has its command set aside. For two majorities share a copy, and only
-one answer of each copy counts. A copy that is rebuilt and executes the same commands again is held to what it told
-before, as it is to what is agreed. Only after a wrong answer does it answer anew, and by then `Peer.hold_to` has
-dropped what it told from there on. One that executed a command and forgot the answer goes with the first that it hears.
-Majorities that are two changes of members apart need not share a copy: see `_may_contradict`.
+No second answer can be agreed, for two majorities share a copy, and only one answer of each copy counts. A copy that
+is rebuilt is held to what it told before, as it is to what is agreed. Only after a wrong answer does it answer anew,
+and by then `Peer.hold_to` has dropped what it told from there on. One that executed a command and forgot the answer
+goes with the first that it hears. Majorities that are two changes of members apart need not share a copy: see
+`_may_contradict`. Only notes in the log change an agreed answer. They may weaken it to its status (`excuse`). An
+operator's may also set its command aside, or give it up, so that a failure can take its place (`keep_failure`).
 
 These indices say how far things are. Always confirmed <= agreed <= ledger.last.
 `executed` is behind `agreed` in a replay, and ahead of it while the peers' answers are on their way.

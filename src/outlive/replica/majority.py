@@ -455,15 +455,16 @@ class Majority:
 
     def _on_retrial(self, first: Index, last: Index) -> None:
         if first <= self.ahead.trimmed:
-            log.warning("old answers are not compared anew", index=first, why="the log begins after them")
+            log.warning("old answers are not compared anew", index=first, why="the log starts after them")
         self.on_drop_unproven(first, last)
         self._begin_again(max(first, self.ahead.trimmed + 1), RETRIED)
 
     def _begin_again(self, index: Index, why: str) -> None:
         """Have this copy rebuilt, if it may have executed the command at `index`."""
         if self.last_sent() >= index:
-            # Its earlier answers are still compared: `Agreement._adopt` finds the one to `index`, and marks that.
-            # If `executed` is 0 this marks nothing, and need not: `record` refuses an answer to what is set aside.
+            # Say that 7 is set aside and 9 executed. The copy counts as differing from 9 on, yet 8 does not leave:
+            # `Agreement._adopt` lowers that to 7 as 8 is agreed, and after an operator's drop `may_answer` holds it.
+            # If `executed` is 0 this does nothing, and need not: `record` refuses an answer to what is set aside.
             self.agreement.stop_counting()
             self.on_rebuild(Trouble(index, why))
 
