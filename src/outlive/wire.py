@@ -208,7 +208,7 @@ class FrameReader:
 # --- greeting --------------------------------------------------------------------------------------------------------
 
 WIRE_MAGIC = b"outlive"
-WIRE_VERSION = 6
+WIRE_VERSION = 7
 
 STORE_ID_BYTES = 16
 NONCE_BYTES = 16

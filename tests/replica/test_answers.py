@@ -18,6 +18,7 @@ from outlive.replica.answers import (
     of_other_requests,
     to_request,
 )
+from outlive.replica.broken_off import broken_off
 from outlive.types import Outcome
 
 HEAD = b"Content-Type: application/json\r\nLocation: /notes/1\r\n"
@@ -78,7 +79,8 @@ def test_of_a_refusal_only_the_status_counts() -> None:
         (answer(), answer(body=b"[]"), (True, True)),
         (answer(), answer(status=200), (False, True)),
         (answer(), answer(status=404), (False, True)),
-        (answer(status=502), answer(), (True, True)),
+        (answer(status=502), answer(), (False, False)),
+        (broken_off(201), answer(), (True, True)),
         (answer(status=409), answer(), (False, False)),
         (answer(status=500), answer(), (False, False)),
     ],

@@ -32,7 +32,8 @@ def test_a_failure_after_a_503_waits_for_the_next_replay() -> None:
 
 def test_a_success_is_left_out_where_most_copies_failed() -> None:
     omissions = Omissions()
-    assert replay(omissions, {1: (200, 500), 2: (404, 200), 3: (502, 200), 4: (500, 200)}) == [4]
+    assert replay(omissions, {1: (200, 500), 2: (404, 200), 3: (502, 200), 4: (500, 200)}) == [3]
+    assert replay(omissions, {4: (500, 200)}) == [4]
     assert omissions.failure_for(4, answer(500)) == answer(500)
     assert not omissions.failure_for(4, answer(200))  # the failure turned out to be this copy's own
 

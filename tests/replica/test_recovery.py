@@ -25,6 +25,7 @@ from tests.replica.parts import (
 from outlive import limits
 from outlive.replica.answers import AnswerDigest
 from outlive.replica.apply import FAILED_BEFORE
+from outlive.replica.broken_off import broken_off
 from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.notes import Resume
 from outlive.replica.peers import CODEC, Answers
@@ -179,16 +180,21 @@ async def test_a_command_that_loses_its_connection_every_time_is_recorded_as_502
 
 
 @pytest.mark.parametrize(
-    ("nonsense", "restarts"),
-    [(b"nonsense\r\n\r\n", 1), (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nbroken", 0)],
+    ("nonsense", "outcome", "restarts"),
+    [
+        (b"nonsense\r\n\r\n", BAD_UPSTREAM, 1),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nbroken", broken_off(200), 0),
+    ],
 )
-async def test_nonsense_of_a_living_service_is_recorded_as_502(copy: Copy, nonsense: bytes, restarts: int) -> None:
+async def test_nonsense_of_a_living_service_is_recorded_as_502(
+    copy: Copy, nonsense: bytes, outcome: Outcome, restarts: int
+) -> None:
     """On a kept connection it may be the rest of the answer before, so that call is made once more, on its own."""
     copy.tiny.answer = misbehave_at(copy, b"2", raw(nonsense, close=True), times=99)
     copy.run()
     copy.deliver(1, 2, 3)
     await copy.ready(3)
-    assert [one.outcome for one in copy.applied if one.index == 2] == [BAD_UPSTREAM]
+    assert [one.outcome for one in copy.applied if one.index == 2] == [outcome]
     assert copy.process.restarts == restarts
 
 
@@ -207,7 +213,7 @@ async def test_nobody_waits_behind_an_answer_that_breaks_the_protocol(
     copy.run()
     copy.deliver(1, 2, 3)
     await copy.ready(3)
-    assert [one.outcome for one in copy.applied if one.index == 2] == [BAD_UPSTREAM]
+    assert [one.outcome for one in copy.applied if one.index == 2] == [broken_off(200)]
     assert (copy.process.restarts, copy.lane.single_use) == (0, False)
 
 
@@ -476,19 +482,6 @@ async def test_what_failed_everywhere_is_left_out_only_if_it_is_refused_twice(
     copy.deliver(1)
     await copy.ready(1)
     assert (copy.tiny.bodies(), copy.majority.rulings.halting) == (executed, None)
-
-
-async def test_what_was_cut_off_in_the_middle_of_its_answer_is_done_again(copy: Copy) -> None:
-    """The others hold it, and all that they answered later rests on it."""
-    digest_of = AnswerDigest()
-    told = digest_of(BAD_UPSTREAM) + digest_of(Outcome(200, b"", b"2"))
-    copy.majority.agreement.on_message(ReplicaId(2), CODEC.encode(Answers(1, told, 2, 1, 0, digest_of.kind)))
-    copy.run()
-    copy.deliver(1, 2)
-    await until(lambda: copy.majority.rulings.halting)
-    copy.majority.rulings.tell(Resume(1))
-    await copy.ready(2)
-    assert copy.tiny.bodies() == [b"1", b"2"]
 
 
 async def test_an_idle_service_without_a_sign_of_life_is_started_anew(

@@ -454,8 +454,7 @@ async def test_a_service_that_can_not_be_emptied_is_not_sent_again_what_it_has_f
     assert contract.tiny.bodies() == [b"3"]
 
 
-async def test_nor_what_it_has_failed_after_a_502(contract: Copy) -> None:
-    """That one is sent again, for peers may have stored it before their answers broke off."""
+async def test_nor_several_failures_in_a_row(contract: Copy) -> None:
     stores, faults = saves_its_index(contract), {b"2": 502, b"3": 503}
 
     async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
@@ -473,7 +472,7 @@ async def test_nor_what_it_has_failed_after_a_502(contract: Copy) -> None:
     await until(lambda: contract.process.restarts)
     contract.deliver(4)
     await contract.ready(4)
-    assert contract.tiny.bodies() == [b"2", b"4"]
+    assert contract.tiny.bodies() == [b"4"]
 
 
 async def test_a_read_does_not_bear_the_index_of_a_command_that_is_set_aside(contract: Copy) -> None:

@@ -267,7 +267,7 @@ async def test_it_is_not_whole_if_we_ended_that(service: TinyService, connect: C
     service.answer = raw(b"HTTP/1.0 200 OK\r\n\r\nhalf of")
     one = connect(service)
     asking = asyncio.create_task(fate(one))
-    await until(lambda: any(connection._parser.recognised for connection in one._full))
+    await until(lambda: any(connection._parser.status for connection in one._full))
     one.reset()
     assert await asking is Fate.BROKEN
 

@@ -30,18 +30,20 @@ def test_two_exceptions_cost_others_nothing(services: Services) -> None:
     kill_in_turn(guestbook, equal_and_complete)
 
 
-def test_an_exception_that_passes_shifts_no_later_id(services: Services, tmp_path: Path) -> None:
-    """A replay would execute the request that got 502, and give it the id of the next one."""
+def test_faults_that_pass_shift_no_later_id(services: Services, tmp_path: Path) -> None:
+    """All get 502. A replay has to leave out those that raised, and to execute those whose answers broke off."""
     guestbook = services.start((sys.executable, "guestbook.py", "{port}"), project=services.project("guestbook.py"))
-    (lock := tmp_path / "lock").touch()
+    (fault := tmp_path / "fault").touch()
     with Client(guestbook.urls()[0]) as client:
-        assert client.ask("POST", "/", b'"failed"', X_Lock=str(lock)).code == "bad_upstream"
+        for _ in range(2):
+            assert client.ask("POST", "/", b'"cut"', X_Cut=str(fault)).code == "bad_upstream"
+            assert client.ask("POST", "/", b'"failed"', X_Lock=str(fault)).code == "bad_upstream"
         guestbook.settled()
-        lock.unlink()
-        assert client.ask("POST", "/", b'"kept"').body == b"1"
-    kill_in_turn(guestbook, lambda: states(guestbook, "/") == [["kept"]] * 3)
+        fault.unlink()
+        assert client.ask("POST", "/", b'"kept"').body == b"3"
+    kill_in_turn(guestbook, lambda: states(guestbook, "/") == [["cut", "cut", "kept"]] * 3)
     with PersistentClient(guestbook.urls()) as client:
-        assert client.write("/", "next").body == b"2"
+        assert client.write("/", "next").body == b"4"
 
 
 def test_a_body_that_is_not_read_spoils_no_other_write(services: Services) -> None:

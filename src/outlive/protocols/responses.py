@@ -65,8 +65,8 @@ class ResponseParser:
     def __init__(self, limits: HttpLimits, accept: bytes | None = None, *, events: bool = False) -> None:
         self.started = False
         """Some byte of the awaited answer has come: the service surely saw the request."""
-        self.recognised = False
-        """It has a status line, and so is no rest of the answer before."""
+        self.status = 0
+        """Of its status line, once that has come: then it is no rest of the answer before."""
         self.keep_alive = True
         """After an outcome: the connection can take another request."""
         self.goes_on = False
@@ -98,7 +98,7 @@ class ResponseParser:
         assert self.keep_alive, "the connection still takes requests"
         if not self._methods:
             self._interim_left = self._limits.interim_responses_max
-            self.started = self.recognised = False
+            self.started, self.status = False, 0
         self._methods.append(method)
 
     def feed(self, data: bytes) -> Outcome | None:
@@ -149,18 +149,18 @@ class ResponseParser:
                 assert match is None, "a head over the limit is refused"
                 return None
             minor, status, block = match.groups()  # before the bytes move: a match reads them late
-            self.recognised = True
+            self.status = int(status)
             del self._buffer[: match.end()]
             if self._dribbling:
                 self._dribbling = False
                 self._lines.restart()
-            self._on_head(method, int(status), minor == b"0", block)
+            self._on_head(method, self.status, minor == b"0", block)
         return self._read_body(*self._headed)
 
     def _on_status_line(self, line: bytes) -> None:
-        if not _GOOD_STATUS_LINE.fullmatch(line):
+        if (match := _GOOD_STATUS_LINE.fullmatch(line)) is None:
             raise Malformed("the status line is malformed (RFC 9112 §4)")
-        self.recognised = True
+        self.status = int(match[2])
 
     def _on_head(self, method: bytes, status: int, http10: bool, block: bytes) -> None:
         if status == 101 and self._accept is not None and not http10:
@@ -245,7 +245,7 @@ class ResponseParser:
         self._methods.popleft()
         self._headed = None
         self._interim_left = self._limits.interim_responses_max
-        self.started = self.recognised = False
+        self.started, self.status = False, 0
         # Bytes beyond the last answer: whose would they be?
         if self._length == _UNTIL_CLOSE or (self._buffer and not self._methods):
             self.keep_alive = False

@@ -12,8 +12,8 @@ brings a dead or lagging copy back by its `starter`, and an `inquest` finds the 
 a `kept_ledger` remembers; `notes` reads ahead what the replicas tell each other in the log, `rulings` set aside what
 can't be executed, and `letters` keep it; `halts` refuse all writes where copies differ, and `retrials` show whether
 they are equal again; `histories` find a copy that has parted in spite of all that. `omissions` has the failed
-commands that a replay leaves out, `bad_gateways` the 502s among them. The `wrong_mark` remembers that a service with
-its own state has differed.
+commands that a replay leaves out; a success that is `broken_off` is none of them. The `wrong_mark` remembers that a
+service with its own state has differed.
 
 `checkpoints` takes snapshots of the service through one of the `drivers`, `restore` begins with them; `transfer` says
 which to `download` from peers, in chunks that `chunk_requests` shares out; `drill` has a `stand_in` try them, and tells

@@ -54,12 +54,11 @@ from outlive.replica.answers import (
     count_until_set_aside,
     excused,
     first_unheard_error,
+    is_failure,
     largest_side,
     matching_count,
-    may_have_failed,
     may_have_other_majority,
     of_other_requests,
-    surely_failed,
     told_by_majority,
     without_fields,
 )
@@ -249,7 +248,7 @@ class Agreement:
 
     def is_agreed_failure(self, index: Index) -> bool:
         """Say whether a majority has refused a command, or failed at it."""
-        return index <= self.agreed and surely_failed(self._ledger.get(index))
+        return index <= self.agreed and is_failure(self._ledger.get(index))
 
     def has_server_error(self, index: Index) -> bool:
         """Say whether the answer on record is a 5xx, which a copy that is given the command now may not repeat."""
@@ -500,7 +499,7 @@ class Agreement:
         A service that has stored the command goes with no failure, which may be that peer's own. It is asked again.
         """
         answers = self.peers_answers(index)
-        fitting = [digest for digest in answers if not (self.in_contract_state and may_have_failed(digest))]
+        fitting = [digest for digest in answers if not (self.in_contract_state and is_failure(digest))]
         if fitting:
             self._ledger.put(index, fitting[0])
             self._flush_soon(more=False)
@@ -570,7 +569,7 @@ class Agreement:
             return
         self._differs_at = difference.at
         self._note_answer(*difference)
-        if self.omissions.needs_later_answers(difference.at) and self.executed < self.agreed:
+        if self.omissions.has_found(difference.at) and self.executed < self.agreed:
             self._scanning = difference, self.agreed
             self.on_wrong_past(difference.at)  # the sidecar may die before the rebuild
         else:

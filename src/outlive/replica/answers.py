@@ -9,7 +9,9 @@ that two digests tell which part differs.
     body      8 bytes of BLAKE2b
 
 A *failure* is a refusal (4xx) or a server error (5xx). Of a refusal, fields and body are left out, and of a server
-error all but the status. A digest may tell less than that. Then it agrees with all that are the same in what it tells:
+error all but the status. A success that is `broken_off` has the service's status, and a mark for fields and body.
+
+A digest may tell less than that. Then it agrees with all that are the same in what it tells:
 
     it has               made by            for
     no request           `AnswerDigest`     a note; for a request, `to_request` adds it
@@ -46,6 +48,7 @@ from hashlib import blake2b
 from typing import NamedTuple
 
 from outlive import limits
+from outlive.replica.broken_off import is_broken_off, service_status
 from outlive.types import Index, Outcome
 
 DIGEST_BYTES = 16
@@ -64,7 +67,8 @@ NOT_EXECUTED = b"\0\1" + bytes(14)
 """The command was not executed: it is a note, a repetition, or set aside. What a copy answered to it does not hold.
 Only the note that ends a retrial has an answer (see `retrials`)."""
 
-_BAD_GATEWAY = (502).to_bytes(2, "big")
+_BROKEN_OFF = _NO_REQUEST + b"it broke off"
+"""In place of the hashes of fields and body."""
 _SERVER_ERROR = (500).to_bytes(2, "big")
 
 SAID_503 = (503).to_bytes(2, "big").ljust(DIGEST_BYTES, b"\0")
@@ -106,9 +110,9 @@ class AnswerDigest:
 
     def __call__(self, outcome: Outcome) -> bytes:
         """Return the digest of an answer."""
-        status = outcome.status.to_bytes(2, "big")
+        status = service_status(outcome).to_bytes(2, "big")
         if outcome.status >= 400:
-            return status.ljust(DIGEST_BYTES, b"\0")
+            return status + (_BROKEN_OFF if is_broken_off(outcome) else _ONLY_STATUS)
         fields, _ = self._head(outcome.head)
         return status + _NO_REQUEST + fields + blake2b(self._shared(outcome.body), digest_size=_BODY_BYTES).digest()
 
@@ -154,12 +158,16 @@ def to_request(request_id: bytes, digest: bytes) -> bytes:
 
 def differing_part(one: bytes, other: bytes, parts: Iterable[str]) -> str:
     """Say which part of two answers differs, given their digests, and the names of what one of them has."""
-    if one[:2] != other[:2]:
-        return f"status {status_of(one)}, not {status_of(other)}"
+    if (here := _status_text(one)) != (there := _status_text(other)):
+        return f"status {here}, not {there}"
     fields = listed(name for name in parts if name not in ("status", "body"))
     field = f"a header field (among {fields})" if fields else "a header field"
-    differing = [name for name, here in ((field, slice(4, 8)), ("the body", slice(8, 16))) if one[here] != other[here]]
+    differing = [name for name, at in ((field, slice(4, 8)), ("the body", slice(8, 16))) if one[at] != other[at]]
     return " and ".join(differing)
+
+
+def _status_text(digest: bytes) -> str:
+    return f"{status_of(digest)} (broken off)" if broke_off(digest) else str(status_of(digest))
 
 
 def listed(names: Iterable[str]) -> str:
@@ -181,19 +189,24 @@ def status_of(digest: bytes) -> int:
     return int.from_bytes(digest[:_STATUS_BYTES], "big")
 
 
-def surely_failed(digest: bytes) -> bool:
-    """Say whether the service refused or failed; 502 may stand for an answer that was cut off after all was done."""
-    return status_of(digest) >= 400 and status_of(digest) != 502
+def client_status(digest: bytes) -> int:
+    """Return the status that a client gets: 502 for a success that broke off."""
+    return 502 if broke_off(digest) else status_of(digest)
 
 
-def may_have_failed(digest: bytes) -> bool:
-    """Say whether the command may have had no effect."""
+def broke_off(digest: bytes) -> bool:
+    """Say whether this is the digest of a success that is `broken_off`."""
+    return digest.endswith(_BROKEN_OFF[-_BODY_BYTES:])  # which `without_fields` keeps
+
+
+def is_failure(digest: bytes) -> bool:
+    """Say whether the service refused or failed."""
     return status_of(digest) >= 400
 
 
 def may_be_transient(agreed: bytes, ours: bytes) -> bool:
     """Say whether a copy did worse than the majority, as one does that is loading, locked, or out of room."""
-    theirs, status = status_of(agreed), status_of(ours)
+    theirs, status = status_of(agreed), client_status(ours)
     return theirs < 400 <= status or theirs < 500 <= status or status == 503 != theirs
 
 
@@ -202,10 +215,10 @@ def is_undone(agreed: bytes, ours: bytes, parts: Iterable[str]) -> bool:
 
     A form is answered with a redirect either way, to the login page if it was refused. `parts` name what `ours` has.
     """
-    if 300 <= status_of(agreed) == status_of(ours) < 400:
+    if 300 <= status_of(agreed) == client_status(ours) < 400:
         may_be_a_cookie = agreed[8:] == ours[8:] and "set-cookie" in map(str.lower, parts)
         return not may_be_a_cookie
-    return status_of(agreed) < 400 and status_of(ours) != status_of(agreed)
+    return status_of(agreed) < 400 and client_status(ours) != status_of(agreed)
 
 
 def any_server_error(digests: bytes) -> bool:
@@ -226,14 +239,8 @@ def makes_good(agreed: int, ours: int) -> bool:
     An agreed 4xx is not made good: it tells of the state, not of the moment. Nor does another 5xx make it good, which
     may be this copy's own: left out for that, a command would lack here what it changed at the others before it failed.
     An agreed 503 is the exception. A service that was unavailable did not come as far as the error.
-    An agreed 502 is not made good either: it may stand for an answer that was cut off after all was done.
     """
-    return agreed != 502 and (ours < 500 <= agreed or (agreed == 503 and ours != 503))
-
-
-def may_make_good(agreed: int, ours: int) -> bool:
-    """Say whether an `agreed` 502 gets a proper answer now. Only what follows can tell whether it had an effect."""
-    return agreed == 502 and 0 < ours < 500
+    return ours < 500 <= agreed or (agreed == 503 and ours != 503)
 
 
 def excused(digests: bytes, *, lost: bool) -> bytes:
@@ -247,9 +254,8 @@ def excused(digests: bytes, *, lost: bool) -> bytes:
 
 
 def _excused(digest: bytes, *, lost: bool) -> bytes:
-    status = digest[:_STATUS_BYTES]
-    if surely_failed(digest) or digest == NOT_EXECUTED or not (lost or status == _BAD_GATEWAY):
-        return status + _ONLY_STATUS
+    if is_failure(digest) or digest == NOT_EXECUTED or not lost:
+        return digest[:_STATUS_BYTES] + _ONLY_STATUS
     return UNKNOWN
 
 
@@ -350,7 +356,7 @@ class Ledger:
     def first_failure(self, first: Index) -> Index:
         """Return the first command from there on that may have had no effect; 0 if there is none."""
         held = range(max(first, self.first), self.last + 1)
-        return next((index for index in held if may_have_failed(self.get(index))), 0)
+        return next((index for index in held if is_failure(self.get(index))), 0)
 
     def run(self, first: Index, last: Index) -> bytes:
         """Return the digests from `first`, which is not before the first one held, up to `last` or the end."""
@@ -360,15 +366,15 @@ class Ledger:
     def last_answer_to(self, request_ids: Iterable[bytes], after: Index) -> Index:
         """Return how far the answers after an index are seen to be to these requests. Not all digests tell.
 
-        A 5xx does not, but one that comes next is taken for such an answer, unless it is a 502: its client may have
-        sent the request again. If it was to another request, the one that is left out for it was never chosen there.
+        A 5xx does not, but one that comes next is taken for such an answer: its client may have sent the request
+        again. If it was to another request, the one that is left out for it was never chosen there.
         """
         last = after
         for index, request_id in enumerate(request_ids, after + 1):
             request = self.get(index)[2:4]
             if request not in (_NO_REQUEST, request_id[:2]):
                 break
-            if request != _NO_REQUEST or (last == index - 1 and surely_failed(self.get(index))):
+            if request != _NO_REQUEST or (last == index - 1 and is_failure(self.get(index))):
                 last = index
         return last
 

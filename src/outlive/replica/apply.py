@@ -277,6 +277,7 @@ class Applier:
         turn = self._sent.popleft()
         assert turn.command is not None
         self._sent_ids.discard(turn.command.request_id)
+        outcome = self.majority.as_recorded(turn.index, outcome)
         digest = to_request(turn.command.request_id, self.majority.digest_of(outcome))
         self._finish(turn, turn.command, outcome, digest)
         self.advance()

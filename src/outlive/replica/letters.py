@@ -105,8 +105,6 @@ def _way_out(halt: Letter) -> str:
     if blames_snapshot(halt.differing):
         return f"{LACKS_STATE_HINT}; then comes `outlive deadletter drop {halt.index}`"
     likely = _LIKELY.get(halt.differing.split(",")[0].lower(), "clocks, random numbers or ids made by each copy")
-    if halt.differing.endswith(", not 502"):
-        likely = "a request that had failed, and does not now"
     causes = f"the likely cause is {likely}; " if halt.head else ""  # why tells it
     return (
         f"{causes}if a new version began this, go back to the old one, else mend it or ignore the field; writes are"

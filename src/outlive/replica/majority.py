@@ -29,12 +29,15 @@ from outlive.replica.answers import (
     UNKNOWN,
     AnswerDigest,
     WrongAnswer,
+    broke_off,
+    client_status,
     differing_part,
+    is_failure,
     is_undone,
     may_be_transient,
     status_of,
-    surely_failed,
 )
+from outlive.replica.broken_off import broken_off
 from outlive.replica.histories import Histories
 from outlive.replica.kept_ledger import KeptLedger, cut_file
 from outlive.replica.last_call import FILE_NAME as LAST_CALL
@@ -116,6 +119,7 @@ SET_ASIDE = "a command that was executed here is set aside"
 RETRIED = "all copies execute the log anew from there on, since they may differ"
 UNHEARD = "it may have stored a command that failed at other copies, and its own answer was lost"
 FORGOTTEN = "nobody can tell any more what the majority answered"
+WHOLE_NOW = "an answer that broke off before is whole here: this copy may have done more than the others"
 
 NOTED = Outcome(204, b"", b"")
 """What comes of a command that is for the replicas."""
@@ -162,7 +166,7 @@ class Majority:
         self.ahead = LogAhead(ordering)
         self.directory = directory
         directory.mkdir(exist_ok=True)
-        ledger = KeptLedger(directory / _LEDGER, self.digest_of.kind, first_life=options.first_life)
+        ledger = self._ledger = KeptLedger(directory / _LEDGER, self.digest_of.kind, first_life=options.first_life)
         self.recalled = Recalled(directory, ledger.last)
         self.last_call = LastCall(directory, is_kept=not options.first_life)
         self.agreement = Agreement(me, channel, self.ahead, now_ms, ledger, wait=options.wait)
@@ -239,6 +243,14 @@ class Majority:
         if index <= self.agreement.executed:  # its answer is lost
             self._begin_again(index, UNHEARD)
 
+    def as_recorded(self, index: Index, outcome: Outcome) -> Outcome:
+        """Return the outcome of a command. A success that broke off before keeps that, or no replay could agree."""
+        recorded = self._ledger.get(index)
+        if not (broke_off(recorded) and status_of(recorded) == outcome.status):
+            return outcome
+        log.warning(WHOLE_NOW, index=index, hint="have the service make its changes before it sends the status")
+        return broken_off(outcome.status)
+
     def record(self, index: Index, command: Command, outcome: Outcome, answer: bytes, *, more: bool) -> None:
         """Take this copy's answer at the next index, and its digest; `more` commands follow at once."""
         if index == self.last_call.call.index:
@@ -248,13 +260,13 @@ class Majority:
             retrial.take(index, command, answer)
         if command.method:
             self.loading.note_answer(index, answer)
-        in_doubt = surely_failed(answer) and self._may_have_succeeded(index, command)
+        in_doubt = is_failure(answer) and self._may_have_succeeded(index, command)
         if outcome.status >= 500 and self.loading.may_explain(index, answer, in_doubt=in_doubt):
             self._withhold(index, outcome.status)
             return
         if in_doubt:
             self._name_failure(index, command, outcome, "just before the replicas went down")
-        elif surely_failed(answer) and self.agreement.is_given_up(index) and self._compared_at(index) > index:
+        elif is_failure(answer) and self.agreement.is_given_up(index) and self._compared_at(index) > index:
             self._name_failure(index, command, outcome, "before a dead letter was dropped")
             self._new_failures.append((index, answer))
         self.agreement.record(index, answer, more=more)
@@ -284,7 +296,7 @@ class Majority:
             self.mark_sound_until(index)  # no later command is at the service: `contract` allows no pipeline
         if status_of(answer) >= 500 and index > self.recalled.failed:
             self.recalled.note_failure(index)
-        if surely_failed(answer) and index > self.agreement.agreed and not self.agreement.secure():
+        if is_failure(answer) and index > self.agreement.agreed and not self.agreement.secure():
             self.wrong.set(index)
 
     def _name_failure(self, index: Index, command: Command, outcome: Outcome, when: str) -> None:
@@ -377,7 +389,7 @@ class Majority:
             IN_A_REPLAY if index in self.rulings.retrials else differing_part(ours, agreed, parts),
             blame=self._blame_for(index),
             transient=may_be_transient(agreed, ours),
-            status=status_of(ours),
+            status=client_status(ours),
             # The old statuses after a request that an operator took back are gone, so any difference may be a loss.
             undone=is_undone(agreed, ours, parts) or self.rulings.is_operator_set_aside(index),
             parts=parts,

@@ -14,7 +14,7 @@ Not all of them can be left out at once, for one failure may have come of anothe
 Had 8 been left out together with 7, this copy would lack the counted try. So only 7 is, and 8 is judged by the next
 replay. 9 need not wait, since a service that answers 503 has changed nothing. `choose` has the whole rule.
 
-A 502 has rules of its own (`bad_gateways`). Failures after one that is in doubt wait, too.
+A success whose answer broke off is no failure, though its client got 502 (`broken_off`).
 
 Nothing here is on disk: a replay finds it again. A `contract` service that can't be emptied has no second replay. It
 is spared the failures that it has seen itself, without a try (`Starter._leave_out_failures`).
@@ -28,16 +28,7 @@ from typing import NamedTuple
 
 import structlog
 
-from outlive.replica.answers import (
-    NOT_EXECUTED,
-    SAID_503,
-    UNKNOWN,
-    is_made_good,
-    may_have_failed,
-    status_of,
-    surely_failed,
-)
-from outlive.replica.bad_gateways import BadGateways
+from outlive.replica.answers import NOT_EXECUTED, SAID_503, UNKNOWN, is_failure, is_made_good, status_of
 from outlive.types import Index
 
 log = structlog.get_logger(room="replica")
@@ -73,7 +64,6 @@ class Omissions:
     def __init__(self) -> None:
         self.chosen_by_drill: frozenset[Index] = frozenset()
         """Only in a stand-in, which has no agreed answers to go by: the drill decides for it."""
-        self.bad_gateways = BadGateways()
         self._found: dict[Index, Finding] = {}
         self._found_before: set[Index] = set()
         """Findings that may have been accidents, and were given one more replay."""
@@ -88,8 +78,7 @@ class Omissions:
         """
         if index in self.chosen_by_drill:
             return SAID_503  # any failure will do: a drill compares no status of a failure
-        status = 502 if self.bad_gateways.is_left_out(index) else self._left_out.get(index)
-        return agreed if status == status_of(agreed) else b""
+        return agreed if self._left_out.get(index) == status_of(agreed) else b""
 
     def note_answer(self, index: Index, ours: bytes, agreed: bytes, *, excused: bool) -> None:
         """Take what this copy answered to a command that has an answer on record.
@@ -97,8 +86,8 @@ class Omissions:
         agreed                      here                   it is left out
         anything                    the same               no, and an earlier accident is forgotten
         anything                    forgotten, or none     no: nothing was seen
-        5xx, but not 502            success                yes
-        5xx, but not 502            4xx                    the second time
+        5xx                         success                yes
+        5xx                         4xx                    the second time
         503                         another 5xx            the second time
         a failure that is excused   any other status       yes, or only some copies would execute it
         anything else               anything               no: this copy differs
@@ -106,14 +95,11 @@ class Omissions:
         if ours in (UNKNOWN, NOT_EXECUTED):
             return
         status = status_of(agreed)
-        self.bad_gateways.note_answer(index, ours, agreed)
         if ours == agreed:
             self._found_before.discard(index)
-        elif self.bad_gateways.doubted:
-            return
         elif is_made_good(agreed, ours):
-            self._found[index] = Finding(status, may_be_accident=may_have_failed(ours))
-        elif excused and surely_failed(agreed) and status_of(ours) != status:
+            self._found[index] = Finding(status, may_be_accident=is_failure(ours))
+        elif excused and is_failure(agreed) and status_of(ours) != status:
             self._found[index] = Finding(status, may_be_accident=False)
 
     def note_no_answer(self, index: Index) -> None:
@@ -124,13 +110,8 @@ class Omissions:
         """Say whether the present replay has a finding at this command, so that a later one may leave it out."""
         return index in self._found
 
-    def needs_later_answers(self, index: Index) -> bool:
-        """Say whether a copy that is wrong at this command should execute on."""
-        return self.has_found(index) or index == self.bad_gateways.doubted
-
     def restart(self, start: Index) -> None:
         """Decide on the findings of the last replay. The next one begins after the command at `start`."""
-        self.bad_gateways.restart()
         found, self._found = self._found, {}
         statuses = {index: finding.agreed_status for index, finding in found.items()}
         for index in sorted(choose(statuses, (status for at, status in self._left_out.items() if at > start))):

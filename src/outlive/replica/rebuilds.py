@@ -2,7 +2,6 @@
 
 One rebuild cures what was an accident. A service that fails where the others succeeded may only be loading, so it gets
 more time at each start. One that gives the same wrong answer each time may lack state, so it gets an earlier start.
-Then a 502 that has passed may be left out (`bad_gateways`).
 A copy that still differs after that can't be kept the same, and tells the others.
 It is still tried every few seconds, and with the longest pause in between if it may be loading: the service may be
 mended, or an operator may accept what it does now.
@@ -25,7 +24,6 @@ log = structlog.get_logger(room="replica")
 UNLESS = ": unless that passes, it becomes a dead letter in a few minutes"
 LOADING = "; a service that loads needs --ready PATH"
 EARLIER_START = "its snapshot may lack state, so an earlier start is tried"
-WITHOUT_IT = "a later answer goes wrong with it, so it is left out"
 DIFFERENCES_MAX = 3
 """A copy that differs so often in a row, at whichever commands, can't be kept the same. At one command, twice is."""
 
@@ -39,7 +37,6 @@ class Rebuilds:
         self.was_restored: Callable[[], bool] = lambda: False
         """Whether the service started from a snapshot that its own version took."""
         self._majority = majority
-        self._bad_gateways = majority.agreement.omissions.bad_gateways
         self.reset()
 
     def reset(self) -> None:
@@ -65,7 +62,7 @@ class Rebuilds:
         elif counts and self._is_one_too_many(trouble):
             if trouble.parts and (trouble.at, trouble.parts) == (self._last.at, self._last.parts):
                 self._repeated_at = trouble.at
-            why = self._last_resort(trouble)
+            why = f"{why}; {EARLIER_START}" if self._goes_back(trouble) else self._give_up(trouble)
         else:
             self._in_a_row += counts
             self._majority.loading.had_time |= trouble.transient  # no service loads for this long
@@ -81,16 +78,6 @@ class Rebuilds:
         # During a halt the operator knows already, and each further command would only make one more letter.
         often = self._in_a_row + 1 >= DIFFERENCES_MAX and self._majority.rulings.halting is None
         return often or trouble.at == self._last.at
-
-    def _last_resort(self, trouble: Trouble) -> str:
-        if self._goes_back(trouble):
-            return f"{trouble.why}; {EARLIER_START}"
-        if self._bad_gateways.has_new_sign(trouble.at):
-            return trouble.why
-        if self._bad_gateways.try_without(trouble.at):
-            self._in_a_row = self._repeated_at = 0  # the next 502 gets its two replays, too
-            return f"{trouble.why}; {WITHOUT_IT}"
-        return self._give_up(trouble._replace(undone=trouble.undone or self._bad_gateways.has_sign(trouble.at)))
 
     def _goes_back(self, trouble: Trouble) -> bool:
         """An answer that is another one each time goes by chance, whatever the start."""

@@ -35,6 +35,7 @@ from outlive import limits
 from outlive.errors import LogsDiffer
 from outlive.ordering import Ordering
 from outlive.replica.apply import Applier
+from outlive.replica.broken_off import broken_off
 from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.inquest import Inquest
 from outlive.replica.letters import request_line
@@ -278,7 +279,7 @@ class Recovery:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
         if self.recheck is not None and self.recheck.take(trouble):
             return f"{trouble.command}: {trouble.why}; {NEWEST_IS_NEXT}"
-        if trouble.blame == "request" or self._majority.agreement.omissions.bad_gateways.has_sign(trouble.at):
+        if trouble.blame == "request":
             self._blame_request()
         elif trouble.status == 503 and self._rebuilds.pause < limits.LOADING_SECONDS_MAX:
             # Or a sound snapshot is given up before the service had its time to load. A 500 may come of the snapshot.
@@ -403,7 +404,7 @@ class Recovery:
         SILENT                            suspect                      named, and tried again after each rebuild
         any other, and the service ended  suspect                      inquest
         LOST, or one of several           suspect                      tried again on a connection of its own
-        HUNG_UP, BROKEN or MALFORMED      502 is its answer            the same, and compared with the agreed one
+        HUNG_UP, BROKEN or MALFORMED      502, see `broken_off`        the same, and compared with the agreed one
 
         An agreed 503 that gets no answer twice in a row is left out: see `_agreed_got_no_answer`.
         What kept a service busy before `began_at` does not count, for that was another process.
@@ -441,7 +442,7 @@ class Recovery:
                 return failed.why
             # HUNG_UP, BROKEN or MALFORMED: the service got just this call, and lives. So that is its answer.
             log.warning("bad answer recorded as 502", index=self._applier.current_index, why=failed.why)
-            self._applier.settle(BAD_UPSTREAM)
+            self._applier.settle(broken_off(failed.status) if 200 <= failed.status < 400 else BAD_UPSTREAM)
 
     def _name_if_agreed(self, why: str, hint: str) -> str:
         """Add the request if it is agreed and hangs here: no dead letter will name it.

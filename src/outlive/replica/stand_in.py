@@ -33,8 +33,9 @@ from outlive import limits
 from outlive.consensus.core import Change
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered, OrderingStatus
-from outlive.replica.answers import AnswerDigest, makes_good, may_make_good, without_fields
+from outlive.replica.answers import AnswerDigest, makes_good, without_fields
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applied, Applier
+from outlive.replica.broken_off import is_broken_off, service_status
 from outlive.replica.difference import Difference, first_difference
 from outlive.replica.drivers import StateDriver
 from outlive.replica.letters import MISSING_STATE, request_line
@@ -344,7 +345,8 @@ def _keep_failure(failures: dict[Index, Outcome], applied: Applied) -> None:
     """Remember a 4xx or 5xx, which large answers after it would push out of the session table."""
     if applied.outcome.status >= 400 and not applied.replayed:
         outcome = applied.outcome
-        failures[applied.index] = outcome if outcome == FAILED_BEFORE else Outcome(outcome.status, b"", b"")
+        is_ours = outcome == FAILED_BEFORE or is_broken_off(outcome)
+        failures[applied.index] = outcome if is_ours else Outcome(outcome.status, b"", b"")
 
 
 async def _nobody(slot: Slot) -> None:
@@ -409,7 +411,6 @@ async def _like_living(
         a command failed here, and not there      try again: only a failure that comes twice in a row is believed
         a command failed there, and not here      after that: leave it out, if the state `differs`
         it got 503 there, and another 5xx here    the same
-        it got 502 there, and no 5xx here         the same, but last: its answer may only have broken off
         it got 503 there, and no answer here      the stand-in does not get there, and the drill fails
 
     A living copy is rebuilt in the same cases. Otherwise one locked file would stop all writes. A stand-in is no voter
@@ -424,7 +425,6 @@ async def _like_living(
             continue
         statuses = [(at, _status(living, at), _status(replay.outcomes, at)) for at in living if at not in left_out]
         made_good = {at for at, there, here in statuses if makes_good(there, here)}
-        made_good = made_good or {at for at, there, here in statuses if may_make_good(there, here)}
         if not (made_good and differs(replay.state)):
             return replay
         left_out |= choose({at: _status(living, at) for at in made_good}, (_status(living, at) for at in left_out))
@@ -439,8 +439,8 @@ async def _wrong_write(
 ) -> Difference | None:
     """Return the first write to which a replay gave another answer than the living copy.
 
-    That answer may rest on a command that had no effect there. Any 5xx may be one, even a 502. So a write counts only
-    if it is also wrong in the replays without those. Raises Misbehaviour if there is no end of them.
+    That answer may rest on a command that had no effect there. Any 5xx may be one. So a write counts only if it is
+    also wrong in the replays without those. Raises Misbehaviour if there is no end of them.
     """
     in_doubt = {index for index, outcome in living.items() if outcome.status >= 500 and outcome != OUTCOME_FORGOTTEN}
     wrong = misanswered(replay)
@@ -465,17 +465,17 @@ async def _wrong_read(replay: Replay, replay_without: ReplayWithout) -> Differen
 def _status(outcomes: Mapping[Index, Outcome], index: Index) -> int:
     """Return the status of a copy's answer; 0 if it is not known. What was left out changed as little as a 503."""
     outcome = outcomes.get(index, OUTCOME_FORGOTTEN)
-    return 0 if outcome == OUTCOME_FORGOTTEN else 503 if outcome == FAILED_BEFORE else outcome.status
+    return 0 if outcome == OUTCOME_FORGOTTEN else 503 if outcome == FAILED_BEFORE else service_status(outcome)
 
 
 def _failed(outcomes: Mapping[Index, Outcome]) -> frozenset[Index]:
-    """Return the commands that a copy failed, or left out. A 502 may stand for an answer that broke off."""
-    return frozenset(index for index in outcomes if 502 != _status(outcomes, index) >= 500)
+    """Return the commands that a copy failed, or left out."""
+    return frozenset(index for index in outcomes if _status(outcomes, index) >= 500)
 
 
 def _worse(outcomes: Mapping[Index, Outcome], living: Mapping[Index, Outcome]) -> frozenset[Index]:
     """Return the commands that went worse than at the `living` copy, as far as its answers are known."""
-    refused = {index for index, outcome in outcomes.items() if 400 <= outcome.status < 500 or outcome.status == 502}
+    refused = {index for index, outcome in outcomes.items() if 400 <= outcome.status < 500 or is_broken_off(outcome)}
     refused -= {index for index, outcome in living.items() if outcome.status >= 400}
     return (_failed(outcomes) - _failed(living)) | refused
 

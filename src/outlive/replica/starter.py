@@ -167,15 +167,14 @@ class Starter:
     def _leave_out_failures(self, last: Index) -> None:
         """Spare the service the commands right after `last` that it has failed with a 5xx, and stored no index for.
 
-        One may succeed now. No rebuild could take that back, and after a restart all copies would be down. A 502 is
-        sent again, for peers may have stored that command before their answers broke off.
+        One may succeed now. No rebuild could take that back, and after a restart all copies would be down.
         """
         agreement, seen = self._majority.agreement, range(last + 1, self._majority.recalled.failed + 1)
         errors = agreement.server_errors(last + 1, seen.stop - 1)
         for index in seen:
             if not (index in errors or agreement.is_agreed_failure(index) or agreement.was_set_aside(index)):
                 break  # a success that the service lacks: it has lost some of its state
-            if errors.get(index, 502) != 502:
+            if index in errors:
                 agreement.omissions.leave_out(index, errors[index])
                 log.info("a command that the service has failed is not sent again", index=index)
 

@@ -62,6 +62,8 @@ class CallFailed(NamedTuple):
 
     fate: Fate
     why: str
+    status: int = 0
+    """With which an answer began that is BROKEN or MALFORMED; 0 if it has no status line."""
 
 
 Answer = Outcome | CallFailed
@@ -248,7 +250,7 @@ class Connection(asyncio.Protocol):
             if self._parser.started:
                 self._acknowledge()
         except BadResponse as error:
-            failed = CallFailed(Fate.MALFORMED if self._answering else Fate.LOST, str(error))
+            failed = CallFailed(Fate.MALFORMED if self._answering else Fate.LOST, str(error), self._parser.status)
             if self._lets_finish and failed.fate is Fate.MALFORMED and len(self._calls) == 1:
                 self._let_finish(failed)
             else:
@@ -292,13 +294,14 @@ class Connection(asyncio.Protocol):
         try:
             outcome = self._parser.eof(unread=exc is not None and self._sent_body)
         except BadResponse as error:
-            self._fail(CallFailed(Fate.BROKEN if self._answering else self._lost, str(error)))
+            self._fail(CallFailed(Fate.BROKEN if self._answering else self._lost, str(error), self._parser.status))
             return
         if outcome is not None and self._calls and not self._may_be_early(outcome):
             # An answer that ends with its connection looks whole if we cut it, or the service died meanwhile.
             # A refusal may end by a reset, as chance has it: the service has not read all of the body (Node).
             broken = (exc is not None and outcome.status < 400) or self._aborted or self._is_dying()
-            self._calls.popleft()(CallFailed(Fate.BROKEN, "the answer was cut off") if broken else outcome)
+            cut_off = CallFailed(Fate.BROKEN, "the answer was cut off", outcome.status)
+            self._calls.popleft()(cut_off if broken else outcome)
             self._used = True  # the service did not hang up on the calls after that one
         self._fail(CallFailed(self._lost, "the service closed the connection without an answer"))
 
@@ -308,7 +311,7 @@ class Connection(asyncio.Protocol):
 
         On a connection that was used before, it may be the rest of the one before: some send a body with a 204.
         """
-        return self._parser.recognised or (self._parser.started and not self._used)
+        return bool(self._parser.status) or (self._parser.started and not self._used)
 
     @property
     def _lost(self) -> Fate:

@@ -1,5 +1,5 @@
 """Lines in memory, on the standard library's own server; a body that is not JSON is an exception there.
-So is a POST while the file that its `X-Lock` names is there.
+So is a POST while the file that its `X-Lock` names is there. While the one in `X-Cut` is, its answer lacks the body.
 
 python guestbook.py PORT [HTTP/1.1]
 """
@@ -33,7 +33,8 @@ class Handler(BaseHTTPRequestHandler):
         self.send_header("Content-Type", "application/json")
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
-        self.wfile.write(body)
+        if not os.path.exists(self.headers.get("X-Cut", "")):
+            self.wfile.write(body)
 
 
 ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()

@@ -1,0 +1,116 @@
+"""A 502 whose cause has passed: a replay executes what had begun to succeed, and leaves out the rest."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from tests.replica.copies import Copy, Mesh, bodies
+from tests.replica.parts import Request, http, until
+
+from outlive import limits
+from outlive.replica.answers import AnswerDigest, differing_part, is_undone, may_be_transient, without_fields
+from outlive.replica.broken_off import broken_off, is_broken_off, service_status
+from outlive.replica.notes import Resume
+from outlive.replica.reads import BAD_UPSTREAM
+from outlive.types import Outcome
+
+CUT = b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ncut"
+AFTER_THE_WORK = (
+    CUT,
+    b"HTTP/1.1 200 OK\r\nContent-Le",
+    b"HTTP/1.1 200 OK\r\nContent-Length: 999999999999\r\n\r\n",
+    b"HTTP/1.1 200 OK\r\nno field\r\n\r\n",
+    b"HTTP/1.1 100 Continue\r\n\r\n" + CUT,
+)
+HANG_UP, OWN_502 = b"", http(b"", 502)
+IN_PLACE_OF_THE_WORK = (HANG_UP, OWN_502, CUT.replace(b"200", b"500"), b"HTTP/1.1 100 Continue\r\n\r\n")
+
+
+@pytest.fixture
+async def copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Copy]:
+    for name in ("SWEEP", "TICK", "CHECKPOINT_SETTLE"):
+        monkeypatch.setattr(limits, f"{name}_SECONDS", 0.005)
+    for name in ("BACKOFF_SECONDS_MIN", "BACKOFF_SECONDS_MAX"):
+        monkeypatch.setattr(limits, name, 0.005)
+    copy = Copy(1, tmp_path, Mesh(), depth=1)
+    copy.lane.single_use = True
+    copy.run()
+    yield copy
+    await copy.close()
+
+
+async def replay(copy: Copy, last: int, faults: dict[int, bytes], *, does_work: bool = True) -> None:
+    """Have some commands answered with these bytes, then all replayed. A proper answer tells how many are kept."""
+
+    async def serve(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("POST") and (fault := faults.get(int(request.body))) is not None:
+            copy.keeper.kept += [request.body] if does_work and fault in AFTER_THE_WORK else []
+            writer.write(fault)
+            writer.close()
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer = serve
+    copy.deliver(*range(1, last + 1))
+    await copy.ready(last)
+    await until(lambda: copy.majority.agreement.confirmed == last)
+    copy.keeper.answer, lives, history = copy.keeper.serve, len(copy.process.lives), copy.applier.digest
+    await copy.process.kill()
+    await until(lambda: len(copy.process.lives) > lives and (copy.recovery.ready or copy.majority.rulings.unable))
+    assert copy.majority.rulings.unable or copy.applier.digest == history
+
+
+@pytest.mark.parametrize("fault", AFTER_THE_WORK)
+async def test_a_success_that_broke_off_is_executed_and_keeps_its_outcome(copy: Copy, fault: bytes) -> None:
+    await replay(copy, 3, {2: fault})
+    assert (copy.keeper.kept, copy.process.restarts) == (bodies(1, 3), 1)
+    assert [one.outcome for one in copy.applied if one.index == 2] == [broken_off(200)] * 2
+
+
+@pytest.mark.parametrize("fault", IN_PLACE_OF_THE_WORK)
+@pytest.mark.parametrize("last", [2, 3])
+async def test_any_other_is_left_out(copy: Copy, fault: bytes, last: int) -> None:
+    await replay(copy, last, {2: fault})
+    assert (copy.keeper.kept, copy.majority.rulings.unable) == ([b"1", b"3"][: last - 1], {})
+
+
+async def test_both_kinds_in_one_replay(copy: Copy) -> None:
+    await replay(copy, 7, {1: CUT, 2: http(b"", 503), 3: OWN_502, 4: CUT, 5: HANG_UP, 6: OWN_502})
+    assert (copy.keeper.kept, copy.majority.rulings.unable) == ([b"1", b"4", b"7"], {})
+
+
+async def test_later_answers_show_a_service_that_sent_the_status_before_the_work(copy: Copy) -> None:
+    await replay(copy, 3, {2: CUT}, does_work=False)
+    assert [note.index for note in copy.majority.rulings.unable.values()] == [3]
+
+
+async def test_a_drop_for_another_reason_changes_nothing_of_that(copy: Copy) -> None:
+    await replay(copy, 4, {2: OWN_502, 3: CUT})
+    copy.majority.disown(1, b"", "a header field")
+    await until(lambda: copy.majority.rulings.halting)
+    lives = len(copy.process.lives)
+    copy.majority.rulings.tell(Resume(1, for_good=True))
+    await until(lambda: len(copy.process.lives) > lives and copy.recovery.ready)
+    assert (copy.keeper.kept, copy.majority.rulings.halting) == ([b"1", b"3", b"4"], None)
+
+
+def test_the_status_is_told_to_the_client_and_to_peers() -> None:
+    outcome, digest_of = broken_off(201), AnswerDigest()
+    assert (outcome.status, service_status(outcome), service_status(BAD_UPSTREAM)) == (502, 201, 502)
+    assert b"\r\nOutlive-Service-Status: 201\r\n" in outcome.head
+    assert len(outcome.head) + len(outcome.body) <= limits.REFUSAL_BYTES_KEPT  # or it is stored without its fields
+    assert not is_broken_off(Outcome(502, b"X: Outlive-Service-Status: 201\r\n", b""))
+    others = (broken_off(200), BAD_UPSTREAM, Outcome(201, b"", b""))
+    assert without_fields(digest_of(outcome)) not in {without_fields(digest_of(other)) for other in others}
+
+
+@pytest.mark.parametrize("status", [201, 303])
+def test_a_copy_at_which_alone_it_breaks_off_may_be_sick(status: int) -> None:
+    """So it stays away, and writes go on."""
+    whole, broken = map(AnswerDigest(), (Outcome(status, b"", b""), broken_off(status)))
+    assert may_be_transient(whole, broken)
+    assert is_undone(whole, broken, ())
+    assert differing_part(broken, whole, ()) == f"status {status} (broken off), not {status}"
