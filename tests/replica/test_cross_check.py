@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -44,7 +44,7 @@ class Shop(TinyService):
         self.state: dict[str, Any] = {}
 
     async def start(self) -> None:
-        self.state = {"orders": [], "last_id": 0, "likes": 0}
+        self.state = {"orders": [], "last_id": 0, "likes": 0, "used": []}
         await super().start()
 
     async def serve(self, request: Request, writer: asyncio.StreamWriter) -> None:
@@ -59,6 +59,9 @@ class Shop(TinyService):
             case "POST", "/orders":
                 state["last_id"] += 1
                 state["orders"].append({"what": request.body.decode(), "id": state["last_id"]})
+            case "POST", path if path.startswith("/coupons/"):
+                status = 409 if path in state["used"] else 200
+                state["used"].append(path)
             case "POST", _:
                 state["likes"] += 1
             case "GET", "/orders":
@@ -73,13 +76,13 @@ class Checked:
 
     WRITES = (b"/orders", b"/orders", b"/orders/1/like", b"/orders/2/like?twice", b"/refused", b"/orders")
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, writes: Sequence[bytes] = WRITES, refused: int = 5) -> None:
         self.shop, self.directory, sessions = Shop(), directory, SessionTable()
         self.process = Process(self.shop)
         head = b"POST %b HTTP/1.1\r\nHost: shop\r\nCookie: me\r\nContent-Length: 1\r\n"
-        commands = [msgspec.structs.replace(command(n), head=head % path) for n, path in enumerate(self.WRITES, 1)]
+        commands = [msgspec.structs.replace(command(n), head=head % path) for n, path in enumerate(writes, 1)]
         for index, one in enumerate(commands[:-1], 1):
-            sessions.store(index, one, Outcome(400 if b"/refused" in one.head else 200, b"", b""))
+            sessions.store(index, one, Outcome(400 if index == refused else 200, b"", b""))
         self.log = [Delivered(index, index, batch_of(one)) for index, one in enumerate(commands, 1)]
         self.store = SnapshotStore(directory / "given", CLUSTER)
         self.end = made(self.store, len(commands) - 1, b"{}", sessions.dump())
@@ -113,6 +116,16 @@ async def test_what_the_export_forgets_is_named_by_a_read_that_no_client_sent(
     report = await checked.report()
     assert (report.result, str(report.difference)) == ("failed", f"GET {read}, its answer")
     assert await checked.report(f"GET {read}") == DrillReport("passed")
+
+
+@pytest.mark.parametrize("coupons", ["11", "122", "1213"])
+async def test_what_it_forgets_is_named_by_a_refusal_that_turns_into_a_success(tmp_path: Path, coupons: str) -> None:
+    refused = next(index for index, one in enumerate(coupons, 1) if one in coupons[: index - 1])
+    checked = Checked(tmp_path, [*(b"/coupons/" + one.encode() for one in coupons), b"/orders"], refused)
+    assert await checked.report() == DrillReport("passed")
+    checked.shop.forgets = ("used",)
+    report = await checked.report()
+    assert (report.result, str(report.difference)) == ("failed", f"POST /coupons/{coupons[refused - 1]}, its answer")
 
 
 async def test_the_log_is_executed_from_an_earlier_snapshot(checked: Checked) -> None:

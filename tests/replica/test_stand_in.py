@@ -327,6 +327,8 @@ async def test_only_a_lasting_failure_of_the_stand_in_stops_writes(
         ({10: (201, b"")}, (), "failed"),
         ({10: (200, b"likes: 2")}, ("POST /",), "passed"),
         ({10: (200, b"")}, (), "passed"),
+        ({10: (409, b"taken")}, (), "failed"),
+        ({10: (429, b"not so fast")}, (), "passed"),
         ({10: (502, b""), 11: (200, b"likes: 2")}, (), "failed"),
         ({10: (500, b""), 11: (200, b"likes: 2")}, (), "failed"),
     ],

@@ -74,6 +74,9 @@ _SERVER_ERROR = (500).to_bytes(2, "big")
 SAID_503 = (503).to_bytes(2, "big").ljust(DIGEST_BYTES, b"\0")
 """The service answered 503, as most do while they load."""
 
+TRY_LATER = (408, 423, 425, 429)
+"""Refusals that tell of the moment. The others tell of the state."""
+
 NOISE = ("Date", "Server", "Age", "Server-Timing", "X-Runtime", "X-Response-Time", "X-Process-Time")
 """Fields that tell of the moment or of the process, not of the state. Those that Outlive sets are left out, too."""
 _OWN = (b"outlive-", b"log-index")
@@ -187,6 +190,11 @@ def without_fields(digests: bytes) -> bytes:
 def status_of(digest: bytes) -> int:
     """Return the status of an answer; 0 if it is UNKNOWN."""
     return int.from_bytes(digest[:_STATUS_BYTES], "big")
+
+
+def is_lasting_refusal(status: int) -> bool:
+    """Say whether a request was refused for what the service holds, such as a name that is taken."""
+    return 400 <= status < 500 and status not in TRY_LATER
 
 
 def client_status(digest: bytes) -> int:

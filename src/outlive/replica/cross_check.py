@@ -4,8 +4,9 @@ A drill takes two snapshots, and a service with few writes may not have them for
 deploy rests on its export. Sample reads only show what clients have read lately.
 
 So two stand-ins execute the same log, and one is restarted from its export on the way and at the end. A counter that
-the export forgets shows in the answer to the next write. Data that it forgets shows when both are *probed*: by a GET of
-the paths that were written to. No living copy is asked so, for some handlers take any method for a write.
+the export forgets shows in the answer to the next write, and a name that was taken in a refusal that turns into a
+success. Other data shows when both are *probed*: by a GET of the paths that were written to. No living copy is asked
+so, for some handlers take any method for a write.
 
 No write is made up, and no stand-in gets one twice. The service could pass it on to the world outside.
 """
@@ -19,6 +20,7 @@ from typing import NamedTuple
 
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered
+from outlive.replica.answers import is_lasting_refusal
 from outlive.replica.difference import Difference
 from outlive.replica.samples import place_of
 from outlive.replica.sessions import SessionTable
@@ -44,6 +46,8 @@ class Kind(NamedTuple):
     first_batch: Index
     last_batch: Index
     """The indices after which the batches of the first and the last one begin."""
+    refusal_batch: Index = 0
+    """The same for the last such write that was refused after a success; 0 if there is none."""
 
 
 async def cross_check(
@@ -95,10 +99,14 @@ def kinds_of_writes(end: Snapshot, log: Sequence[Delivered]) -> list[Kind]:
     for entry in log:
         batch = entry.first_index - 1
         for index, command in enumerate(decode_batch(entry.batch) if entry.batch.size else (), entry.first_index):
-            if command.method and index in outcomes and outcomes[index].status < 400:
-                name = command.method + _AN_ID.sub(b"/*", _path(command))
-                earlier = kinds.pop(name, None)
-                kinds[name] = Kind(command, earlier.first_batch if earlier else batch, batch)
+            if not command.method or index not in outcomes:
+                continue
+            name = command.method + _AN_ID.sub(b"/*", _path(command))
+            if outcomes[index].status < 400:
+                kind = kinds.pop(name, Kind(command, batch, batch))
+                kinds[name] = kind._replace(last=command, last_batch=batch)
+            elif is_lasting_refusal(outcomes[index].status) and name in kinds and kinds[name].first_batch < batch:
+                kinds[name] = kinds[name]._replace(refusal_batch=batch)
     return [*kinds.values()][-KINDS_MAX:]
 
 
@@ -106,13 +114,16 @@ def restarts_for(kinds: Sequence[Kind]) -> list[Index]:
     """Return as few places as lie between two writes of each kind.
 
     If those are too many, the ones for a POST are kept, since that draws ids; and of these the latest.
+    If there is room, one lies right before a refusal, which may rest on any earlier write.
     """
     is_for_post: dict[Index, bool] = {}
     for kind in sorted(kinds, key=lambda kind: kind.last.method != b"POST"):
         is_covered = any(kind.first_batch < place <= kind.last_batch for place in is_for_post)
         if kind.first_batch < kind.last_batch and not is_covered:
             is_for_post[kind.last_batch] = kind.last.method == b"POST"
-    return sorted(sorted(is_for_post, key=lambda place: (is_for_post[place], place))[-RESTARTS_MAX:])
+    for_refusals = sorted({kind.refusal_batch for kind in kinds} - {0, *is_for_post})
+    places = for_refusals + sorted(is_for_post, key=lambda place: (is_for_post[place], place))
+    return sorted(places[-RESTARTS_MAX:])
 
 
 def probes_for(kinds: Sequence[Kind]) -> list[bytes]:

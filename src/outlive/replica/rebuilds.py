@@ -21,7 +21,7 @@ from outlive.types import Index
 
 log = structlog.get_logger(room="replica")
 
-UNLESS = ": unless that passes, it becomes a dead letter in a few minutes"
+UNLESS = ": unless that passes, it becomes a dead letter in a few minutes; if a new version began this, go back"
 LOADING = "; a service that loads needs --ready PATH"
 EARLIER_START = "its snapshot may lack state, so an earlier start is tried"
 DIFFERENCES_MAX = 3

@@ -31,6 +31,7 @@ import structlog
 
 from outlive import limits
 from outlive.durable import replace_file
+from outlive.replica.answers import TRY_LATER
 from outlive.replica.letters import MISSING_STATE
 from outlive.replica.majority import Majority, Trouble
 from outlive.replica.restore import Restorer
@@ -43,7 +44,6 @@ NEWEST_IS_NEXT = "that was from an early start, so the newest snapshot is tried"
 STARTS_MAX = 12
 """Enough for a service that loads for minutes. One that never gets to the command must not keep all logs for ever."""
 ONCE_MORE = "its refusal may have passed by itself, so the early start is tried once more"
-_TRY_LATER = (408, 423, 425, 429)
 
 Step = Literal["early", "came again", "went astray", "leaving"]
 """
@@ -141,7 +141,7 @@ class Recheck:
 
     def _open(self, trouble: Trouble) -> None:
         may_be_loading = trouble.transient and trouble.at == self._restorer.restored_index + 1
-        is_of_the_moment = trouble.status >= 500 or trouble.status in _TRY_LATER or may_be_loading
+        is_of_the_moment = trouble.status >= 500 or trouble.status in TRY_LATER or may_be_loading
         if not is_of_the_moment and trouble.at != self._last_opened_at:
             self._keep(_Case(trouble, self._restorer.restored_index, self._restorer.version, trouble.transient))
 

@@ -33,7 +33,7 @@ from outlive import limits
 from outlive.consensus.core import Change
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered, OrderingStatus
-from outlive.replica.answers import AnswerDigest, makes_good, without_fields
+from outlive.replica.answers import AnswerDigest, is_lasting_refusal, makes_good, without_fields
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applied, Applier
 from outlive.replica.broken_off import is_broken_off, service_status
 from outlive.replica.difference import Difference, first_difference
@@ -200,17 +200,20 @@ class StandIn:
     def misanswered(
         self, replay: Replay, living: Mapping[Index, Outcome], log: Sequence[Delivered]
     ) -> dict[Index, Difference]:
-        """Return the commands that succeeded at the `living` copy, and got another answer in the replay."""
+        """Return the commands whose answers in the replay show another state than the `living` copy had."""
         found = {}
         for entry in log:
             for index, command in enumerate(decode_batch(entry.batch) if entry.batch.size else (), entry.first_index):
                 theirs, ours = living.get(index), replay.outcomes.get(index)
-                if theirs and ours and theirs.status < 400 and self._meaning(theirs) != self._meaning(ours):
+                if theirs and ours and self._contradicts(ours, theirs):
                     found[index] = Difference(request_line(command.head), ANSWER, MISSING_STATE)
         return {index: place for index, place in found.items() if not any(map(place.is_within, self._ignored))}
 
-    def _meaning(self, outcome: Outcome) -> bytes:
-        return without_fields(self._digest_of(outcome))
+    def _contradicts(self, ours: Outcome, theirs: Outcome) -> bool:
+        """A success has to be the same. A refusal must not become one, or a coupon that was used is good again."""
+        if theirs.status < 400:
+            return without_fields(self._digest_of(ours)) != without_fields(self._digest_of(theirs))
+        return is_lasting_refusal(theirs.status) and ours.status < 400
 
     def find_nothing(self) -> None:
         """Raise Misbehaviour if there is a state to be had before any stand-in was started.
