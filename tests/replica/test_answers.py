@@ -80,7 +80,7 @@ def test_of_a_refusal_only_the_status_counts() -> None:
         (answer(), answer(status=200), (False, True)),
         (answer(), answer(status=404), (False, True)),
         (answer(status=502), answer(), (False, False)),
-        (broken_off(201), answer(), (True, True)),
+        (broken_off(201), broken_off(201), (True, True)),
         (answer(status=409), answer(), (False, False)),
         (answer(status=500), answer(), (False, False)),
     ],

@@ -12,10 +12,10 @@ from tests.replica.parts import Request, http, until
 
 from outlive import limits
 from outlive.replica.answers import AnswerDigest, differing_part, is_undone, may_be_transient, without_fields
-from outlive.replica.broken_off import broken_off, is_broken_off, service_status
+from outlive.replica.broken_off import BAD_UPSTREAM, broken_off, is_broken_off, service_status
 from outlive.replica.notes import Resume
-from outlive.replica.reads import BAD_UPSTREAM
-from outlive.types import Outcome
+from outlive.replica.peers import CODEC, Answers
+from outlive.types import Outcome, ReplicaId
 
 CUT = b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ncut"
 AFTER_THE_WORK = (
@@ -42,8 +42,8 @@ async def copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
     await copy.close()
 
 
-async def replay(copy: Copy, last: int, faults: dict[int, bytes], *, does_work: bool = True) -> None:
-    """Have some commands answered with these bytes, then all replayed. A proper answer tells how many are kept."""
+async def execute(copy: Copy, last: int, faults: dict[int, bytes], *, does_work: bool = True) -> None:
+    """Have some commands answered with these bytes. A proper answer tells how many are kept."""
 
     async def serve(request: Request, writer: asyncio.StreamWriter) -> None:
         if request.line.startswith("POST") and (fault := faults.get(int(request.body))) is not None:
@@ -57,6 +57,10 @@ async def replay(copy: Copy, last: int, faults: dict[int, bytes], *, does_work: 
     copy.deliver(*range(1, last + 1))
     await copy.ready(last)
     await until(lambda: copy.majority.agreement.confirmed == last)
+
+
+async def replay(copy: Copy) -> None:
+    """End the faults, and the service."""
     copy.keeper.answer, lives, history = copy.keeper.serve, len(copy.process.lives), copy.applier.digest
     await copy.process.kill()
     await until(lambda: len(copy.process.lives) > lives and (copy.recovery.ready or copy.majority.rulings.unable))
@@ -65,7 +69,8 @@ async def replay(copy: Copy, last: int, faults: dict[int, bytes], *, does_work: 
 
 @pytest.mark.parametrize("fault", AFTER_THE_WORK)
 async def test_a_success_that_broke_off_is_executed_and_keeps_its_outcome(copy: Copy, fault: bytes) -> None:
-    await replay(copy, 3, {2: fault})
+    await execute(copy, 3, {2: fault})
+    await replay(copy)
     assert (copy.keeper.kept, copy.process.restarts) == (bodies(1, 3), 1)
     assert [one.outcome for one in copy.applied if one.index == 2] == [broken_off(200)] * 2
 
@@ -73,28 +78,43 @@ async def test_a_success_that_broke_off_is_executed_and_keeps_its_outcome(copy: 
 @pytest.mark.parametrize("fault", IN_PLACE_OF_THE_WORK)
 @pytest.mark.parametrize("last", [2, 3])
 async def test_any_other_is_left_out(copy: Copy, fault: bytes, last: int) -> None:
-    await replay(copy, last, {2: fault})
+    await execute(copy, last, {2: fault})
+    await replay(copy)
     assert (copy.keeper.kept, copy.majority.rulings.unable) == ([b"1", b"3"][: last - 1], {})
 
 
 async def test_both_kinds_in_one_replay(copy: Copy) -> None:
-    await replay(copy, 7, {1: CUT, 2: http(b"", 503), 3: OWN_502, 4: CUT, 5: HANG_UP, 6: OWN_502})
+    await execute(copy, 7, {1: CUT, 2: http(b"", 503), 3: OWN_502, 4: CUT, 5: HANG_UP, 6: OWN_502})
+    await replay(copy)
     assert (copy.keeper.kept, copy.majority.rulings.unable) == ([b"1", b"4", b"7"], {})
 
 
 async def test_later_answers_show_a_service_that_sent_the_status_before_the_work(copy: Copy) -> None:
-    await replay(copy, 3, {2: CUT}, does_work=False)
+    await execute(copy, 3, {2: CUT}, does_work=False)
+    await replay(copy)
     assert [note.index for note in copy.majority.rulings.unable.values()] == [3]
 
 
-async def test_a_drop_for_another_reason_changes_nothing_of_that(copy: Copy) -> None:
-    await replay(copy, 4, {2: OWN_502, 3: CUT})
+@pytest.mark.parametrize("passes_before", [True, False])
+async def test_a_drop_for_another_reason_changes_nothing_of_that(copy: Copy, passes_before: bool) -> None:
+    await execute(copy, 4, {2: OWN_502, 3: CUT})
+    if passes_before:
+        await replay(copy)
     copy.majority.disown(1, b"", "a header field")
     await until(lambda: copy.majority.rulings.halting)
     lives = len(copy.process.lives)
     copy.majority.rulings.tell(Resume(1, for_good=True))
     await until(lambda: len(copy.process.lives) > lives and copy.recovery.ready)
-    assert (copy.keeper.kept, copy.majority.rulings.halting) == ([b"1", b"3", b"4"], None)
+    await replay(copy)
+    assert (copy.keeper.kept, copy.majority.rulings.unable) == ([b"1", b"3", b"4"], {})
+
+
+async def test_one_that_an_earlier_build_recorded_as_a_plain_502_is_executed(copy: Copy) -> None:
+    digest_of = AnswerDigest()
+    told = Answers(1, digest_of(BAD_UPSTREAM), 1, 1, 0, digest_of.kind)
+    copy.majority.agreement.on_message(ReplicaId(2), CODEC.encode(told))
+    await execute(copy, 2, {1: CUT})
+    assert (copy.keeper.kept, copy.process.restarts) == (bodies(1, 2), 0)
 
 
 def test_the_status_is_told_to_the_client_and_to_peers() -> None:

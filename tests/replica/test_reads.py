@@ -28,8 +28,8 @@ from tests.replica.parts import (
 from outlive import limits
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applier
+from outlive.replica.broken_off import BAD_UPSTREAM
 from outlive.replica.reads import (
-    BAD_UPSTREAM,
     EVENT_STREAM,
     NO_QUORUM,
     PASS_UNKNOWN,

@@ -25,11 +25,10 @@ from tests.replica.parts import (
 from outlive import limits
 from outlive.replica.answers import AnswerDigest
 from outlive.replica.apply import FAILED_BEFORE
-from outlive.replica.broken_off import broken_off
+from outlive.replica.broken_off import BAD_UPSTREAM, broken_off
 from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.notes import Resume
 from outlive.replica.peers import CODEC, Answers
-from outlive.replica.reads import BAD_UPSTREAM
 from outlive.types import Outcome, ReplicaId, Slot
 
 

@@ -18,12 +18,13 @@ from outlive import limits
 from outlive.ordering import Delivered
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN
+from outlive.replica.broken_off import broken_off
 from outlive.replica.difference import CHANCE, Difference
 from outlive.replica.drivers import HttpDriver, StateDriver
 from outlive.replica.majority import MajorityOptions
 from outlive.replica.notes import SetAside, note_command
 from outlive.replica.options import CopyOptions
-from outlive.replica.samples import NO_ANSWER, Samples
+from outlive.replica.samples import ANSWER, NO_ANSWER, Samples
 from outlive.replica.service import Prepare
 from outlive.replica.sessions import SessionTable
 from outlive.replica.stand_in import ALONE, INCOMPLETE, INDEX_NOT_STORED, RESTARTED, DrillReport, StandIn, carry_out
@@ -346,12 +347,12 @@ async def test_an_answer_shows_state_that_both_snapshots_leave_out(
     assert ("a start from a snapshot changes POST /, its answer" in report.why) == (result == "failed")
 
 
-@pytest.mark.parametrize("status", [500, 502])
+@pytest.mark.parametrize("tenth", [Outcome(500, b"", b""), Outcome(502, b"", b""), broken_off(200)])
 @pytest.mark.parametrize("seen", [b"without 10", b"with 10"])
 async def test_an_answer_may_rest_on_a_failure_that_left_no_trace_in_the_state(
-    drilled: Drilled, status: int, seen: bytes
+    drilled: Drilled, tenth: Outcome, seen: bytes
 ) -> None:
-    """Command 11 tells whether 10 had its effect, and takes that away. At the living copy, 10 got a 5xx."""
+    """Command 11 tells whether 10 had its effect, and takes that away. A success that broke off has had it."""
 
     async def tell_of_10(request: Request, writer: asyncio.StreamWriter) -> None:
         if request.body == b"11":
@@ -362,10 +363,10 @@ async def test_an_answer_may_rest_on_a_failure_that_left_no_trace_in_the_state(
 
     drilled.service.answer = tell_of_10
     sessions = SessionTable()
-    sessions.store(10, command(10), Outcome(status, b"", b""))
+    sessions.store(10, command(10), tenth)
     sessions.store(11, command(11), Outcome(200, b"", seen))
     drilled.sessions = list(sessions.dump())
-    assert await drilled.report(ALL) == DrillReport("passed")
+    assert (await drilled.report(ALL)).result == ("failed" if tenth.head and seen != b"with 10" else "passed")
 
 
 @pytest.mark.parametrize("status", [500, 502])
@@ -395,6 +396,12 @@ async def test_a_read_that_two_stand_ins_do_not_answer_is_a_wrong_one(
     unanswered = iter([Difference("GET /one", NO_ANSWER, "")] * times)
     monkeypatch.setattr(Samples, "differing", lambda self, snapshot: next(unanswered, None))
     assert str((await drilled.report(ALL)).difference or "") == why
+
+
+async def test_a_wrong_read_explains_states_that_differ(drilled: Drilled, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Samples, "differing", lambda self, snapshot: Difference("GET /one", ANSWER, ""))
+    report = await drilled.report([*ALL, "more"])
+    assert (report.result, str(report.difference)) == ("failed", "GET /one, its answer")
 
 
 async def test_a_service_that_is_killed_once_goes_on(drilled: Drilled, monkeypatch: pytest.MonkeyPatch) -> None:

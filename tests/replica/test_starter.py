@@ -454,12 +454,15 @@ async def test_a_service_that_can_not_be_emptied_is_not_sent_again_what_it_has_f
     assert contract.tiny.bodies() == [b"3"]
 
 
-async def test_nor_several_failures_in_a_row(contract: Copy) -> None:
-    stores, faults = saves_its_index(contract), {b"2": 502, b"3": 503}
+@pytest.mark.parametrize(("answer", "again"), [(http(b"", 502), []), (http(b"cut off")[:-1], [b"2"])])
+async def test_nor_what_it_has_failed_after_a_502(contract: Copy, answer: bytes, again: list[bytes]) -> None:
+    """A success that broke off is sent again, for peers may have stored it."""
+    stores, faults = saves_its_index(contract), {b"2": answer, b"3": http(b"", 503)}
 
     async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
         if request.body in faults:
-            writer.write(http(b"", faults[request.body]))
+            writer.write(faults[request.body])
+            writer.close()
         else:
             await stores(request, writer)
 
@@ -472,7 +475,7 @@ async def test_nor_several_failures_in_a_row(contract: Copy) -> None:
     await until(lambda: contract.process.restarts)
     contract.deliver(4)
     await contract.ready(4)
-    assert contract.tiny.bodies() == [b"4"]
+    assert contract.tiny.bodies() == [*again, b"4"]
 
 
 async def test_a_read_does_not_bear_the_index_of_a_command_that_is_set_aside(contract: Copy) -> None:

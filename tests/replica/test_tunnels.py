@@ -10,7 +10,8 @@ import pytest
 from tests.replica.parts import Answer, TinyService, call, free_address, hang, hang_up, http, raw, until
 
 from outlive.protocols.fields import HttpLimits
-from outlive.replica.reads import BAD_UPSTREAM, READ_TIMEOUT, SERVICE_DOWN
+from outlive.replica.broken_off import BAD_UPSTREAM
+from outlive.replica.reads import READ_TIMEOUT, SERVICE_DOWN
 from outlive.replica.relay import Tunnel
 from outlive.replica.tunnels import Tunnels, Upgrade
 from outlive.types import Outcome

@@ -262,6 +262,8 @@ def excused(digests: bytes, *, lost: bool) -> bytes:
 
 
 def _excused(digest: bytes, *, lost: bool) -> bytes:
+    if broke_off(digest) and not lost:
+        return digest  # or it would count in one form in a retrial, and in another in the replays after that
     if is_failure(digest) or digest == NOT_EXECUTED or not lost:
         return digest[:_STATUS_BYTES] + _ONLY_STATUS
     return UNKNOWN

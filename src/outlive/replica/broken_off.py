@@ -6,6 +6,9 @@ trying. So the outcome records the status that the service began with, and copie
     the service              the command counts as   if it gets a whole answer in a replay
     began with 2xx or 3xx    a success               it is executed, and keeps this outcome (`Majority.as_recorded`)
     anything else            a failure, like a 500   it is left out (`omissions`)
+
+To ask whether a command had its effect, use `service_status` of its outcome, or `status_of` its digest. What its client
+is told is `outcome.status`, or `client_status` of the digest.
 """
 
 from __future__ import annotations
@@ -14,6 +17,14 @@ import msgspec
 
 from outlive.protocols.problems import problem
 from outlive.types import Outcome
+
+BAD_UPSTREAM = problem(
+    502,
+    "bad_upstream",
+    "The service gave no valid HTTP answer",
+    "it broke off, or was malformed or too large (the replica's log says which); a write may have had its effect",
+)
+"""The outcome where no success had begun, and of any call that is not ordered."""
 
 _FIELD = b"Outlive-Service-Status: "
 """No service can send it: the parser drops all fields of ours."""

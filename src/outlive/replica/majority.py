@@ -37,7 +37,7 @@ from outlive.replica.answers import (
     may_be_transient,
     status_of,
 )
-from outlive.replica.broken_off import broken_off
+from outlive.replica.broken_off import BAD_UPSTREAM, broken_off, is_broken_off
 from outlive.replica.histories import Histories
 from outlive.replica.kept_ledger import KeptLedger, cut_file
 from outlive.replica.last_call import FILE_NAME as LAST_CALL
@@ -244,12 +244,17 @@ class Majority:
             self._begin_again(index, UNHEARD)
 
     def as_recorded(self, index: Index, outcome: Outcome) -> Outcome:
-        """Return the outcome of a command. A success that broke off before keeps that, or no replay could agree."""
-        recorded = self._ledger.get(index)
-        if not (broke_off(recorded) and status_of(recorded) == outcome.status):
-            return outcome
-        log.warning(WHOLE_NOW, index=index, hint="have the service make its changes before it sends the status")
-        return broken_off(outcome.status)
+        """Return the outcome of a command: the one on record, if this answer differs only in where it broke off."""
+        recorded = status_of(self._ledger.get(index))
+        if recorded == outcome.status and self.broke_off_before(index):
+            log.warning(WHOLE_NOW, index=index, hint="have the service make its changes before it sends the status")
+            return broken_off(recorded)
+        # Earlier builds recorded a plain 502 for it. Left out as a failure, its effect would be lost.
+        return BAD_UPSTREAM if recorded == 502 and is_broken_off(outcome) else outcome
+
+    def broke_off_before(self, index: Index) -> bool:
+        """Say whether the answer on record is a success that is `broken_off`."""
+        return broke_off(self._ledger.get(index))
 
     def record(self, index: Index, command: Command, outcome: Outcome, answer: bytes, *, more: bool) -> None:
         """Take this copy's answer at the next index, and its digest; `more` commands follow at once."""

@@ -30,6 +30,7 @@ from outlive.protocols.canonical import delivery_bytes, read_bytes
 from outlive.protocols.fields import SAFE_METHODS
 from outlive.protocols.problems import problem
 from outlive.replica.apply import Applier
+from outlive.replica.broken_off import BAD_UPSTREAM
 from outlive.replica.letters import request_line
 from outlive.replica.upstream import Answer, CallFailed, Fate, Upstream
 from outlive.types import Call, Index, Outcome, ReadMode, Reply, Slot
@@ -79,12 +80,6 @@ PASS_UNKNOWN = problem(
     "outcome_unknown",
     "It is not known whether the service has executed the request",
     "it was passed on to the service of this replica alone; only the service can tell",
-)
-BAD_UPSTREAM = problem(
-    502,
-    "bad_upstream",
-    "The service gave no valid HTTP answer",
-    "it broke off, or was malformed or too large (the replica's log says which); a write may have had its effect",
 )
 
 _WANTS_EVENTS = re.compile(rb"^accept:.*text/event-stream", re.IGNORECASE | re.MULTILINE)

@@ -35,13 +35,12 @@ from outlive import limits
 from outlive.errors import LogsDiffer
 from outlive.ordering import Ordering
 from outlive.replica.apply import Applier
-from outlive.replica.broken_off import broken_off
+from outlive.replica.broken_off import BAD_UPSTREAM, broken_off
 from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.inquest import Inquest
 from outlive.replica.letters import request_line
 from outlive.replica.majority import Trouble
 from outlive.replica.notes import Cause
-from outlive.replica.reads import BAD_UPSTREAM
 from outlive.replica.rebuilds import Rebuilds
 from outlive.replica.recheck import NEWEST_IS_NEXT, Recheck
 from outlive.replica.restore import Restorer

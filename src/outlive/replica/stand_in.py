@@ -374,6 +374,17 @@ async def carry_out(
 async def _compared(
     stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered], living: Mapping[Index, Outcome]
 ) -> DrillReport:
+    """Return the verdict of a drill. Only "parted" stops all writes, so it comes last.
+
+    the first line that fits                                       verdict
+    a restore changes the export                                   failed
+    the states are equal, but a read or a write is misanswered     failed
+    the states are equal                                           passed
+    a `contract` service has an excuse                             unclear
+    a restore changes either of the two states                     failed
+    two replays are equal, and a read or a write is misanswered    failed
+    anything else                                                  parted
+    """
     restored = await stand_in.carry_on(start)
     if lost := stand_in.between(start, restored.state):
         return not_taken_back(lost)
@@ -392,8 +403,8 @@ async def _compared(
         if lost := stand_in.between(state, (await stand_in.carry_on(state)).state):
             return not_taken_back(lost)
     by_chance = stand_in.between(replay.state, (await replay_without(replay.left_out)).state)
-    if not by_chance and (wrong := await wrong_write()):
-        return not_taken_back(wrong)  # the living copies agreed on that answer, so it is the stand-in that lacks state
+    if not by_chance and (wrong := misread or await wrong_write()):
+        return not_taken_back(wrong)  # a living copy gave that answer, so it is the stand-in that lacks state
     return DrillReport("parted", difference=by_chance or msgspec.structs.replace(parted, cause=INCOMPLETE))
 
 
@@ -445,10 +456,9 @@ async def _wrong_write(
     That answer may rest on a command that had no effect there. Any 5xx may be one. So a write counts only if it is
     also wrong in the replays without those. Raises Misbehaviour if there is no end of them.
     """
-    in_doubt = {index for index, outcome in living.items() if outcome.status >= 500 and outcome != OUTCOME_FORGOTTEN}
     wrong = misanswered(replay)
     for _ in range(REPLAYS_MAX):  # without one try of a write, the next may succeed
-        executed = {index for index, outcome in replay.outcomes.items() if outcome.status < 500} & in_doubt
+        executed = (_failed(living) & replay.outcomes.keys()) - _failed(replay.outcomes)
         if not (wrong and executed):
             return next(iter(wrong.values()), None)
         replay = await replay_without(replay.left_out | executed)

@@ -172,6 +172,8 @@ class Starter:
         agreement, seen = self._majority.agreement, range(last + 1, self._majority.recalled.failed + 1)
         errors = agreement.server_errors(last + 1, seen.stop - 1)
         for index in seen:
+            if self._majority.broke_off_before(index):
+                continue  # it may have failed after it sent the status
             if not (index in errors or agreement.is_agreed_failure(index) or agreement.was_set_aside(index)):
                 break  # a success that the service lacks: it has lost some of its state
             if index in errors:

@@ -14,10 +14,11 @@ from outlive.ordering import embedded
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.ordering.history import History
 from outlive.replica.apply import Applier
+from outlive.replica.broken_off import BAD_UPSTREAM
 from outlive.replica.checkpoints import Checkpoints
 from outlive.replica.chunk_requests import ChunkRequests
 from outlive.replica.desk import AnswerDesk
-from outlive.replica.reads import BAD_UPSTREAM, Read, Reads
+from outlive.replica.reads import Read, Reads
 from outlive.replica.recovery import Recovery
 from outlive.replica.sessions import EXECUTE, SessionTable, Verdict
 from outlive.sim.altered import altered
