@@ -48,6 +48,27 @@ def test_a_rescue_does_not_execute_what_had_failed(clusters: Clusters, tmp_path:
     assert items(clusters.start(command)) == ["bob", "carol"]
 
 
+@pytest.mark.parametrize("core", ["paxos", "raft"])
+def test_a_replica_is_rescued_that_had_just_fetched_a_snapshot(clusters: Clusters, tmp_path: Path, core: str) -> None:
+    """Its log ends before that, and the snapshot names the lost replicas as voters."""
+    command, options = (*ITEMS, "items"), (*DIRECTORY, "--consensus", core)
+    for names, kept in ((["one"], "earlier"), (["two", "three", "four"], "later")):
+        cluster = clusters.start(command, *options)
+        assert {post(cluster, name) for name in names} == {201}
+        cluster.settled()
+        assert cluster.stop() == 0
+        shutil.copytree(cluster.data_dir / "r1" / "data", tmp_path / kept)
+    for name in ("r1/data", "r2", "r3"):
+        shutil.rmtree(cluster.data_dir / name)
+    shutil.copytree(tmp_path / "later" / "snapshots", tmp_path / "earlier" / "snapshots", dirs_exist_ok=True)
+    shutil.copytree(tmp_path / "earlier", cluster.data_dir / "r1" / "data")
+    rescue = ("members", "rescue", "r1", "--majority-is-lost", "--data-dir", str(cluster.data_dir))
+    subprocess.run([sys.executable, "-m", "outlive", *rescue], check=True)
+    cluster = clusters.start(command, *options)
+    assert post(cluster, "five") == 201
+    assert sorted(items(cluster)) == ["five", "four", "one", "three", "two"]
+
+
 def test_a_rescue_leaves_no_two_clusters_behind_one_front(clusters: Clusters, tmp_path: Path) -> None:
     command, rescue = (*ITEMS, "items"), (sys.executable, "-m", "outlive", "members", "rescue", "--majority-is-lost")
     cluster = clusters.start(command)

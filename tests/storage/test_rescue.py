@@ -9,14 +9,16 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
+from tests.storage.made import facts, made
 from tests.storage.spoiling import BALLOT, IDENTITY, files_no_larger_than, spoil, value
 
-from outlive.consensus.core import Persist
+from outlive.consensus.core import Persist, Recovered
 from outlive.errors import IdentityRefused, Misuse, StorageBroken
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME, Mode, claim
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.rescue import AUDIT_NAME, rescue
+from outlive.storage.snapshots import DIRECTORY_NAME, SnapshotStore
 from outlive.types import NOOP, Membership, ReplicaId, Vote, founding
 
 FOUNDING = founding({ReplicaId(n): f"10.0.0.{n}:4000" for n in (1, 2, 3)})
@@ -50,6 +52,37 @@ def test_the_survivor_is_the_cluster_and_keeps_its_votes(directory: Path) -> Non
     assert recovered.votes == {3: value(3), 4: Vote(BALLOT, NOOP), 5: value(5), 6: own}, "a joiner has to hear of it"
     assert (recovered.chosen, recovered.promised) == (2, BALLOT)
     store.close()
+
+
+def rescued_with_snapshot(directory: Path, slot: int, membership: Membership = FOUNDING) -> Recovered:
+    snapshots = SnapshotStore(directory / DIRECTORY_NAME, IDENTITY.cluster)
+    made(snapshots, slot, cluster=IDENTITY.cluster, membership=membership)
+    rescue(directory, IDENTITY, FOUNDING, NOW)
+    store = LmdbStore(directory, IDENTITY)
+    recovered = store.recover()
+    store.close()
+    return recovered
+
+
+@pytest.mark.parametrize("slot", [6, 9])
+def test_its_own_entry_comes_after_a_snapshot_that_is_further_than_the_log(directory: Path, slot: int) -> None:
+    """The start from that would skip the entry, and answers would wait for the voters that the snapshot names."""
+    recovered = rescued_with_snapshot(directory, slot)
+    assert (recovered.base, recovered.chosen) == (facts(slot).base, slot)
+    assert recovered.votes == {slot + 1: Vote(BALLOT, SURVIVOR.batch())}
+
+
+def test_it_follows_a_change_of_members_that_only_the_snapshot_knows_to_be_chosen(directory: Path) -> None:
+    members = Membership(1, FOUNDING.voters, (ReplicaId(4),), FOUNDING.addresses, ReplicaId(4))
+    alone = Membership(2, (ONE,), (), ALONE, ReplicaId(4), FOUNDING.voters)
+    recovered = rescued_with_snapshot(directory, 4, members)
+    assert (recovered.chosen, recovered.votes) == (4, {5: value(5), 6: Vote(BALLOT, alone.batch())})
+
+
+@pytest.mark.parametrize("slot", [1, 3])
+def test_a_log_that_leads_to_the_snapshot_is_kept(directory: Path, slot: int) -> None:
+    recovered = rescued_with_snapshot(directory, slot)
+    assert (recovered.base.slot, recovered.chosen, [*recovered.votes]) == (0, 2, [3, 4, 5, 6])
 
 
 def test_a_second_rescue_changes_no_vote(directory: Path) -> None:

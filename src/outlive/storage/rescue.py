@@ -10,6 +10,8 @@ and has taken the survivor that is furthest. What can be done is done:
 - Votes above the chosen prefix stay, for they may have been chosen: the survivor, being alone, chooses them anew. All
   but changes of membership, which would bring back the members that are lost, and of which nothing else depends: their
   slots become no-ops.
+- A snapshot that is further than the log becomes its start, before the survivor's membership is added. Otherwise the
+  next start would skip that entry, and answers would wait for ever for the voters that the snapshot names.
 
 Damage is refused: with no peer left there is nothing to repair it with.
 """
@@ -29,6 +31,8 @@ from outlive.errors import Misuse, StorageBroken
 from outlive.storage import Identity
 from outlive.storage.identity import claimed_mode
 from outlive.storage.lmdb import LmdbStore
+from outlive.storage.manifest import Facts
+from outlive.storage.snapshots import DIRECTORY_NAME, SnapshotStore
 from outlive.types import NOOP, Ballot, Membership, ReplicaId, Slot, Vote
 
 AUDIT_NAME = "audit.jsonl"
@@ -61,6 +65,9 @@ def rescue(directory: Path, identity: Identity, membership: Membership, now: dat
             slots = ", ".join(map(str, store.damaged))
             raise StorageBroken(f"{directory}: log is damaged at slot {slots}", "rescue another replica")
         recovered = store.recover()
+        snapshot = SnapshotStore(directory / DIRECTORY_NAME, identity.cluster).newest_sound()
+        if snapshot is not None and not _leads_to(snapshot.manifest.facts, recovered):
+            recovered = _after(snapshot.manifest.facts, recovered)
         before = recovered.membership or membership
         done = Rescued(
             now.isoformat(),
@@ -74,10 +81,29 @@ def rescue(directory: Path, identity: Identity, membership: Membership, now: dat
         )
         _audit(directory, done)
         store.raise_epoch()
-        store.commit([Persist(1, recovered.promised, _votes(recovered, done.after), recovered.chosen, done.after)])
+        votes = [*_votes(recovered, done.after).items()]
+        store.commit([Persist(1, recovered.promised, votes, recovered.chosen, done.after, recovered.base)])
         return done
     finally:
         store.close()
+
+
+def _leads_to(facts: Facts, recovered: Recovered) -> bool:
+    """Say whether the log has all that a snapshot stands for. After a kill, its last slots are only votes."""
+    votes = map(recovered.votes.get, range(recovered.chosen + 1, facts.base.slot + 1))
+    return all(vote and vote.ballot == facts.base.ballot and not Membership.of(vote.batch) for vote in votes)
+
+
+def _after(facts: Facts, recovered: Recovered) -> Recovered:
+    """Return the log as it is once it starts at a snapshot. No later vote keeps a lower ballot: Raft's never fall."""
+    base = facts.base
+    votes = {
+        slot: Vote(max(vote.ballot, base.ballot), vote.batch)
+        for slot, vote in recovered.votes.items()
+        if slot > base.slot
+    }
+    membership = max(recovered.membership or facts.membership, facts.membership, key=lambda one: one.version)
+    return Recovered(max(recovered.promised, base.ballot), votes, base.slot, base.ballot, base, membership)
 
 
 def _alone(survivor: ReplicaId, before: Membership, recovered: Recovered) -> Membership:
@@ -92,19 +118,21 @@ def _alone(survivor: ReplicaId, before: Membership, recovered: Recovered) -> Mem
     return Membership(before.version + 1, (survivor,), (), addresses, before.last_id, before.voters)
 
 
-def _votes(recovered: Recovered, alone: Membership) -> list[tuple[Slot, Vote]]:
-    """Return a no-op for each open vote for a change of membership, and after all votes one for the survivor's own.
+def _votes(recovered: Recovered, alone: Membership) -> dict[Slot, Vote]:
+    """Return the open votes, with a no-op for each change of membership, and after them one for the survivor's own.
 
     So the log tells of every membership in its turn, and who joins later can follow. A second rescue leaves the first
     one's vote as it is.
     """
-    changes = [(slot, vote) for slot, vote in recovered.votes.items() if Membership.of(vote.batch) not in (None, alone)]
-    noops = [(slot, Vote(vote.ballot, NOOP)) for slot, vote in changes]
+    votes = {
+        slot: vote if Membership.of(vote.batch) in (None, alone) else Vote(vote.ballot, NOOP)
+        for slot, vote in recovered.votes.items()
+    }
     if alone == recovered.membership:
-        return noops
-    last = max(recovered.votes, default=recovered.chosen)
-    ballot = recovered.votes[last].ballot if last in recovered.votes else recovered.chosen_ballot
-    return [*noops, (last + 1, Vote(ballot, alone.batch()))]
+        return votes
+    last = max(votes, default=recovered.chosen)
+    ballot = votes[last].ballot if last in votes else recovered.chosen_ballot
+    return votes | {last + 1: Vote(ballot, alone.batch())}
 
 
 def _audit(directory: Path, done: Rescued) -> None:
