@@ -14,8 +14,7 @@ from outlive import limits
 from outlive.replica.answers import AnswerDigest, differing_part, is_undone, may_be_transient, without_fields
 from outlive.replica.broken_off import BAD_UPSTREAM, broken_off, is_broken_off, service_status
 from outlive.replica.notes import Resume
-from outlive.replica.peers import CODEC, Answers
-from outlive.types import Outcome, ReplicaId
+from outlive.types import Outcome
 
 CUT = b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ncut"
 AFTER_THE_WORK = (
@@ -109,12 +108,13 @@ async def test_a_drop_for_another_reason_changes_nothing_of_that(copy: Copy, pas
     assert (copy.keeper.kept, copy.majority.rulings.unable) == ([b"1", b"3", b"4"], {})
 
 
-async def test_one_that_an_earlier_build_recorded_as_a_plain_502_is_executed(copy: Copy) -> None:
-    digest_of = AnswerDigest()
-    told = Answers(1, digest_of(BAD_UPSTREAM), 1, 1, 0, digest_of.kind)
-    copy.majority.agreement.on_message(ReplicaId(2), CODEC.encode(told))
-    await execute(copy, 2, {1: CUT})
-    assert (copy.keeper.kept, copy.process.restarts) == (bodies(1, 2), 0)
+async def test_a_failure_is_left_out_also_if_its_success_breaks_off(copy: Copy) -> None:
+    faults = {2: HANG_UP}
+    await execute(copy, 2, faults)
+    faults[2], lives = CUT, len(copy.process.lives)
+    await copy.process.kill()
+    await until(lambda: len(copy.process.lives) > lives and copy.recovery.ready)
+    assert copy.keeper.kept == [b"1"]
 
 
 def test_the_status_is_told_to_the_client_and_to_peers() -> None:

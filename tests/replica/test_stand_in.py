@@ -402,6 +402,7 @@ async def test_a_wrong_read_explains_states_that_differ(drilled: Drilled, monkey
     monkeypatch.setattr(Samples, "differing", lambda self, snapshot: Difference("GET /one", ANSWER, ""))
     report = await drilled.report([*ALL, "more"])
     assert (report.result, str(report.difference)) == ("failed", "GET /one, its answer")
+    assert "the states differ too, in /notes" in report.why
 
 
 async def test_a_service_that_is_killed_once_goes_on(drilled: Drilled, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -54,10 +54,12 @@ def test_the_survivor_is_the_cluster_and_keeps_its_votes(directory: Path) -> Non
     store.close()
 
 
-def rescued_with_snapshot(directory: Path, slot: int, membership: Membership = FOUNDING) -> Recovered:
+def rescued_with_snapshot(
+    directory: Path, slot: int, membership: Membership = FOUNDING, *, by_files: bool = False
+) -> Recovered:
     snapshots = SnapshotStore(directory / DIRECTORY_NAME, IDENTITY.cluster)
     made(snapshots, slot, cluster=IDENTITY.cluster, membership=membership)
-    rescue(directory, IDENTITY, FOUNDING, NOW)
+    rescue(directory, IDENTITY, FOUNDING, NOW, by_files=by_files)
     store = LmdbStore(directory, IDENTITY)
     recovered = store.recover()
     store.close()
@@ -79,9 +81,9 @@ def test_it_follows_a_change_of_members_that_only_the_snapshot_knows_to_be_chose
     assert (recovered.chosen, recovered.votes) == (4, {5: value(5), 6: Vote(BALLOT, alone.batch())})
 
 
-@pytest.mark.parametrize("slot", [1, 3])
-def test_a_log_that_leads_to_the_snapshot_is_kept(directory: Path, slot: int) -> None:
-    recovered = rescued_with_snapshot(directory, slot)
+@pytest.mark.parametrize(("slot", "by_files"), [(1, False), (3, False), (9, True)])
+def test_a_log_is_kept_that_leads_to_the_snapshot_or_is_of_files(directory: Path, slot: int, by_files: bool) -> None:
+    recovered = rescued_with_snapshot(directory, slot, by_files=by_files)
     assert (recovered.base.slot, recovered.chosen, [*recovered.votes]) == (0, 2, [3, 4, 5, 6])
 
 

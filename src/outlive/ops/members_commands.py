@@ -132,8 +132,9 @@ def rescue(
 
 def _rescue(config: SidecarConfig) -> Rescued:
     directory = Path(config.data_dir)
-    done = rescue_directory(directory, identity(config), founders(config), datetime.now(UTC))
-    if config.files is not None:
+    by_files = config.files is not None
+    done = rescue_directory(directory, identity(config), founders(config), datetime.now(UTC), by_files=by_files)
+    if by_files:
         return done
     chosen, voted = Stopped(directory, identity(config)._replace(epoch=done.epoch)).known()
     try:

@@ -56,6 +56,7 @@ from outlive.replica.answers import (
     first_unheard_error,
     is_failure,
     largest_side,
+    matches,
     matching_count,
     may_have_other_majority,
     of_other_requests,
@@ -176,7 +177,7 @@ class Agreement:
         differs        anything                            nothing is told
         executed it    anything, but it is set aside       the copy is wrong
         passed it by   an answer that is not agreed        the ledger is cut there: it was set aside since
-        anything       nothing, or has forgotten it        the answer is kept and told
+        anything       nothing, or has forgotten it        the answer is kept and told; `_adopt` compares it later
         anything       an answer                           the copy is wrong, unless the two match
         """
         assert index == self.executed + 1, (index, self.executed)
@@ -195,7 +196,7 @@ class Agreement:
             if self.in_contract_state:
                 self._ledger.keep(self.agreed)
             self._flush_soon(more=more)
-        elif not count_until_set_aside(digest, kept, matching_count(digest, kept)) or self._use_up_retry(index, digest):
+        elif not matches(digest, kept) or self._use_up_retry(index, digest):
             self._found_wrong(WrongAnswer(index, digest, kept))
         else:
             self._note_answer(index, digest, kept)

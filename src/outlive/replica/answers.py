@@ -278,6 +278,11 @@ def of_other_requests(one: bytes, other: bytes) -> bool:
     return any(here != there and _NO_REQUEST not in (here, there) for here, there in pairs)
 
 
+def matches(ours: bytes, recorded: bytes) -> bool:
+    """Say whether this copy's answer to a command agrees with the one on record."""
+    return bool(count_until_set_aside(ours, recorded, matching_count(ours, recorded)))
+
+
 def matching_count(one: bytes, other: bytes) -> int:
     """Return how many digests agree at the beginning of two runs."""
     length = min(len(one), len(other))

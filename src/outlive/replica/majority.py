@@ -37,7 +37,7 @@ from outlive.replica.answers import (
     may_be_transient,
     status_of,
 )
-from outlive.replica.broken_off import BAD_UPSTREAM, broken_off, is_broken_off
+from outlive.replica.broken_off import broken_off
 from outlive.replica.histories import Histories
 from outlive.replica.kept_ledger import KeptLedger, cut_file
 from outlive.replica.last_call import FILE_NAME as LAST_CALL
@@ -244,13 +244,11 @@ class Majority:
             self._begin_again(index, UNHEARD)
 
     def as_recorded(self, index: Index, outcome: Outcome) -> Outcome:
-        """Return the outcome of a command: the one on record, if this answer differs only in where it broke off."""
-        recorded = status_of(self._ledger.get(index))
-        if recorded == outcome.status and self.broke_off_before(index):
-            log.warning(WHOLE_NOW, index=index, hint="have the service make its changes before it sends the status")
-            return broken_off(recorded)
-        # Earlier builds recorded a plain 502 for it. Left out as a failure, its effect would be lost.
-        return BAD_UPSTREAM if recorded == 502 and is_broken_off(outcome) else outcome
+        """Return the outcome of a command. A success that broke off before keeps that, or no replay could agree."""
+        if not (self.broke_off_before(index) and status_of(self._ledger.get(index)) == outcome.status):
+            return outcome
+        log.warning(WHOLE_NOW, index=index, hint="have the service make its changes before it sends the status")
+        return broken_off(outcome.status)
 
     def broke_off_before(self, index: Index) -> bool:
         """Say whether the answer on record is a success that is `broken_off`."""
@@ -480,7 +478,8 @@ class Majority:
         """Have this copy rebuilt, if it may have executed the command at `index`."""
         if self.last_sent() >= index:
             # Say that 7 is set aside and 9 executed. The copy counts as differing from 9 on, yet 8 does not leave:
-            # `Agreement._adopt` lowers that to 7 as 8 is agreed, and after an operator's drop `may_answer` holds it.
+            # that is lowered to 7 when `Agreement._adopt` takes 7 as not executed, before 8 can be agreed.
+            # After an operator's drop, `may_answer` holds 8 back.
             # If `executed` is 0 this does nothing, and need not: `record` refuses an answer to what is set aside.
             self.agreement.stop_counting()
             self.on_rebuild(Trouble(index, why))

@@ -404,7 +404,8 @@ async def _compared(
             return not_taken_back(lost)
     by_chance = stand_in.between(replay.state, (await replay_without(replay.left_out)).state)
     if not by_chance and (wrong := misread or await wrong_write()):
-        return not_taken_back(wrong)  # a living copy gave that answer, so it is the stand-in that lacks state
+        report = not_taken_back(wrong)  # a living copy gave that answer, so it is the stand-in that lacks state
+        return msgspec.structs.replace(report, why=f"{report.why}; the states differ too, in {parted}")
     return DrillReport("parted", difference=by_chance or msgspec.structs.replace(parted, cause=INCOMPLETE))
 
 
