@@ -63,6 +63,12 @@ def test_the_list_is_a_table_or_json(outlive: Outlive, admin: str) -> None:
     assert json.loads(shown) == [ROW | {"body_bytes": 7}]
 
 
+def test_a_silent_request_may_not_be_to_blame(outlive: Outlive, admin: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert outlive("deadletter", "list", "--admin", admin).err == ""
+    monkeypatch.setitem(PAGES, "GET /deadletters", (200, {"letters": [ROW | {"body_bytes": 7, "cause": "silent"}]}))
+    assert "an earlier one may have left the service hanging" in outlive("deadletter", "list", "--admin", admin).err
+
+
 def test_a_request_is_shown_as_it_was_and_does_nothing_to_the_terminal(outlive: Outlive, admin: str) -> None:
     done = outlive("deadletter", "show", "5", "--admin", admin)
     assert done.out == "POST /a?b HTTP/1.1\nHost: x\n\na\\x1b[2Jb\n\n"

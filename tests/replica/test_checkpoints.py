@@ -356,6 +356,13 @@ async def test_the_last_one_stands_for_the_whole_log(copy: Copy, monkeypatch: py
     assert copy.checkpoints.statistics().taken == 2
 
 
+async def test_it_is_said_if_the_time_for_the_last_one_runs_out(copy: Copy) -> None:
+    with capture_logs() as logs, pytest.raises(TimeoutError):
+        async with asyncio.timeout(0.01):
+            await copy.checkpoints.take_last(lambda: False)
+    assert [one["event"] for one in logs] == ["no last snapshot was taken in time"]
+
+
 async def test_the_last_one_waits_while_the_log_grows(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LAST_CHECKPOINT_QUIET_SECONDS", 0.01)
     copy.run()

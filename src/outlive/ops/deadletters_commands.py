@@ -20,6 +20,11 @@ app = typer.Typer(
     each copy.""",
 )
 
+SILENT_HINT = (
+    "if such a request is quick as a rule, an earlier one may have left the service hanging, as by a lock that it"
+    " kept; then each replay does so too, and no drop helps: mend the service, and run it with --keep-log"
+)
+
 Index = Annotated[int, typer.Argument(min=1, help="Its number, as `outlive deadletter list` shows it.")]
 Indices = Annotated[list[int], typer.Argument(min=1, help="Their numbers, as `outlive deadletter list` shows them.")]
 Force = Annotated[
@@ -42,6 +47,8 @@ def list_letters(
         print(json.dumps(letters, indent=2))
     else:
         view.console(color, talk=False).print(view.letter_table(letters))
+        if any(letter["cause"] == "silent" for letter in letters):
+            print(SILENT_HINT, file=sys.stderr)
 
 
 @app.command()

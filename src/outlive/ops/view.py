@@ -72,8 +72,8 @@ _LONG = frozenset({"request", "cause", "host"})
 DEPLOY_HINT = "if a deploy has lost it, go back before more is written: docs/operations.md, A deploy"
 MIGRATED_HINT = "nothing is to be done if this version migrates it as follows"
 PARTED_HINT = (
-    "look for a read that changes something, a clock or chance, and mend it by a deploy, which gives all copies one"
-    " state; if the place means nothing, name it with --snapshot-ignore"
+    "look for a read that changes something, a clock, chance, or an export whose order varies, and mend it by a deploy,"
+    " which gives all copies one state; if the place means nothing, name it with --snapshot-ignore"
 )
 OUTVOTED_HINT = (
     "it has been restored since; if the others had been restored too, the export may leave state out, so look at"

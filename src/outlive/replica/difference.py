@@ -77,9 +77,14 @@ class Difference(msgspec.Struct, frozen=True):
     """Which of the two states has this place, if not both."""
 
     @property
+    def is_in_bytes(self) -> bool:
+        """Whether the format is not understood, so that even another order counts."""
+        return self.at.startswith(_IN_BYTES)
+
+    @property
     def pattern(self) -> str:
         """What an operator may ignore so as to leave out this place, and its like in other items or rows."""
-        named = self.where if self.at.startswith(_IN_BYTES) else str(self)
+        named = self.where if self.is_in_bytes else str(self)
         return _NUMBERED.sub("*", glob.escape(named))
 
     def is_within(self, pattern: str) -> bool:

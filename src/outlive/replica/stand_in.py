@@ -499,4 +499,5 @@ def not_taken_back(lost: Difference, snapshot: str = "a snapshot", *, more: int 
     flag = f"--snapshot-ignore {shlex.quote(lost.pattern)}"
     what = {"one": f"loses {lost.where}", "other": f"adds {lost.where}"}.get(lost.only_in, f"changes {lost}")
     what += f", and at least {more} more" if more else ""
+    what += "; it is compared byte by byte, so its order must not vary" if lost.is_in_bytes else ""
     return DrillReport("failed", f"a start from {snapshot} {what} ({MEND}, add {flag})", lost)
