@@ -25,7 +25,7 @@ from outlive.replica.place import Place
 from outlive.replica.samples import ANSWER
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
-from outlive.types import ReplicaId
+from outlive.types import Membership, ReplicaId
 
 BEFORE = Version(["python", "my app.py"], {"my app.py": "1", "b": "1", "c": "1"})
 
@@ -101,6 +101,19 @@ def test_a_log_that_a_snapshot_stands_for_can_be_dropped(tmp_path: Path, chosen:
     assert recovered.promised == BALLOT
     store.close()
     assert replicas.all[0].last_request() == 5
+
+
+def test_that_does_not_undo_a_rescue(tmp_path: Path) -> None:
+    replicas = Replicas(tmp_path)
+    replicas.log(1, requests=5, chosen=3)
+    replicas.snapshot(1, 5)
+    alone, store = Membership(1, (ReplicaId(1),), (), (), ReplicaId(3)), LmdbStore(*replicas.all[0])
+    store.commit([Persist(1, BALLOT, [], 3, alone)])
+    store.close()
+    replicas.all[0].drop_log()
+    store = LmdbStore(*replicas.all[0])
+    assert store.recover().membership == alone
+    store.close()
 
 
 def test_no_replica_is_left_without_a_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

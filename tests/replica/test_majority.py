@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import shutil
 from pathlib import Path
 
 import pytest
 from structlog.testing import capture_logs
-from tests.replica.parts import WORLD, MemoryOrdering, command, no_room, until
+from tests.replica.parts import WORLD, MemoryOrdering, batch_of, command, no_room, until
 from tests.replica.three import ONE, THREE, TWO, Three, answer, digest_of
 
 from outlive import limits
@@ -453,3 +454,19 @@ async def test_the_server_errors_of_most_copies_are_known(tmp_path: Path) -> Non
     three.answer(ONE, 3, status=503)
     await until(lambda: three.views[ONE].agreement.agreed == 2)
     assert three.views[ONE].agreement.server_errors(1, 3) == {2: 500}
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+async def test_a_ruling_that_was_lost_with_the_peers_is_replaced(tmp_path: Path, replicas: int) -> None:
+    """While there are other voters, it is only on its way."""
+    ledger = kept_ledger.KeptLedger(tmp_path / "ledger", digest_of.kind, first_life=True)
+    ledger.put(1, NOT_EXECUTED)
+    ledger.settle(1)
+    ordering = MemoryOrdering([batch_of(command(1))], replicas)
+    view = Majority(ONE, ordering, Nobody(), tmp_path, WORLD.now_ms, lambda: bytes(16), MajorityOptions())
+    ordering.on_delivered, ordering.at_once = view.ahead.look, True
+    view.restart(0, 0, ordering.membership, SessionTable())
+    done = Outcome(200, b"", b"")
+    view.record(1, command(1), done, digest_of(done), more=False)
+    await asyncio.sleep(0)
+    assert (view.rulings.of(1) is not None) == (replicas == 1)

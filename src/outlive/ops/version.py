@@ -186,7 +186,8 @@ class Stopped(NamedTuple):
             recovered = store.recover()
             jumps = facts.base.slot > recovered.chosen
             chosen = max(facts.base.slot, recovered.chosen)
-            membership = facts.membership if jumps else None
+            is_newer = recovered.membership is None or facts.membership.version > recovered.membership.version
+            membership = facts.membership if jumps and is_newer else None  # or it would undo a rescue
             store.commit([Persist(1, recovered.promised, (), chosen, membership, facts.base)])
 
     @contextlib.contextmanager

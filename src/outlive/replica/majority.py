@@ -44,7 +44,7 @@ from outlive.replica.last_call import FILE_NAME as LAST_CALL
 from outlive.replica.last_call import LastCall, SentCommand
 from outlive.replica.letters import Letter, letter, request_line
 from outlive.replica.loading import Loading
-from outlive.replica.notes import FOR_EVER, LogAhead, Unrepeatable
+from outlive.replica.notes import FOR_EVER, LogAhead, SetAside, Unrepeatable
 from outlive.replica.peers import PeerChannel
 from outlive.replica.recalled import Recalled
 from outlive.replica.retrials import IN_A_REPLAY
@@ -381,6 +381,8 @@ class Majority:
 
     def _on_wrong_answer(self, difference: WrongAnswer) -> None:
         index, ours, agreed = difference
+        if agreed == NOT_EXECUTED:
+            self._replace_lost_ruling(index)
         if agreed in (UNKNOWN, NOT_EXECUTED):
             self.on_rebuild(Trouble(index, FORGOTTEN if agreed == UNKNOWN else SET_ASIDE))
             return
@@ -400,6 +402,15 @@ class Majority:
         if command is not None:
             trouble = trouble._replace(request=command.head, body=command.body, time_ms=command.time_ms)
         self.on_rebuild(trouble)
+
+    def _replace_lost_ruling(self, index: Index) -> None:
+        """Set a command aside again, if a rescued replica has heard that from peers, and its log lacks the ruling.
+
+        No peer is left to send it. Each replay would execute the command, and be wrong for that.
+        """
+        if self.rulings.of(index) is None and self.ahead.electorate.voters == (self._me,):
+            log.warning("the lost replicas had set a command aside, so it is set aside again", index=index)
+            self.rulings.tell(SetAside(index, has_retrial=True))
 
     def _blame_for(self, index: Index) -> Blame:
         if self.agreement.omissions.has_found(index):
