@@ -15,7 +15,7 @@ from outlive import limits
 from outlive.errors import StorageBroken
 from outlive.files.changes import Change, File, Write, pack
 from outlive.files.entries import NOTHING, Entry, Lead, Name, Part, Update, batch_of, entries_for
-from outlive.files.mirror import Mirror
+from outlive.files.mirror import MIRROR_NAME, Mirror, has_stored_image
 from outlive.types import ReplicaId, founding
 
 
@@ -64,6 +64,13 @@ async def test_a_stored_place_is_gone_on_from(tmp_path: Path) -> None:
     assert (again.point, again.index, again.reign) == (3, 3, made.reign)
     await mirror(tmp_path, *LOG)
     assert (made.image.files / "note").read_bytes() == b"three"
+
+
+async def test_a_rescue_can_tell_whether_one_is_stored(tmp_path: Path) -> None:
+    made = await mirror(tmp_path / MIRROR_NAME, *LOG[:3])
+    assert not has_stored_image(tmp_path)
+    await made.store()
+    assert has_stored_image(tmp_path)
 
 
 async def test_no_place_is_stored_between_the_parts_of_an_update(tmp_path: Path) -> None:

@@ -357,10 +357,14 @@ async def test_the_last_one_stands_for_the_whole_log(copy: Copy, monkeypatch: py
 
 
 async def test_it_is_said_if_the_time_for_the_last_one_runs_out(copy: Copy) -> None:
-    with capture_logs() as logs, pytest.raises(TimeoutError):
-        async with asyncio.timeout(0.01):
-            await copy.checkpoints.take_last(lambda: False)
-    assert [one["event"] for one in logs] == ["no last snapshot was taken in time"]
+    copy.run()
+    for last, said in ((10, []), (11, ["no last snapshot was taken in time"])):
+        copy.deliver(*range(copy.applier.applied + 1, last + 1))
+        await copy.ready(last)
+        await copy.has_snapshot(10)
+        with capture_logs() as logs:
+            copy.checkpoints.give_up_last()
+        assert [one["event"] for one in logs] == said
 
 
 async def test_the_last_one_waits_while_the_log_grows(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:

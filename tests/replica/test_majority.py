@@ -460,9 +460,9 @@ async def test_the_server_errors_of_most_copies_are_known(tmp_path: Path) -> Non
 async def test_a_ruling_that_was_lost_with_the_peers_is_replaced(tmp_path: Path, replicas: int) -> None:
     """While there are other voters, it is only on its way."""
     ledger = kept_ledger.KeptLedger(tmp_path / "ledger", digest_of.kind, first_life=True)
-    ledger.put(1, NOT_EXECUTED)
-    ledger.settle(1)
-    ordering = MemoryOrdering([batch_of(command(1))], replicas)
+    ledger.put(1, NOT_EXECUTED + answer(201))
+    ledger.settle(2)
+    ordering = MemoryOrdering([batch_of(command(1), command(2))], replicas)
     view = Majority(ONE, ordering, Nobody(), tmp_path, WORLD.now_ms, lambda: bytes(16), MajorityOptions())
     ordering.on_delivered, ordering.at_once = view.ahead.look, True
     view.restart(0, 0, ordering.membership, SessionTable())
@@ -470,3 +470,4 @@ async def test_a_ruling_that_was_lost_with_the_peers_is_replaced(tmp_path: Path,
     view.record(1, command(1), done, digest_of(done), more=False)
     await asyncio.sleep(0)
     assert (view.rulings.of(1) is not None) == (replicas == 1)
+    assert view.agreement.has_answer(2), "it was agreed without the first"

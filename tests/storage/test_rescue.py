@@ -55,11 +55,11 @@ def test_the_survivor_is_the_cluster_and_keeps_its_votes(directory: Path) -> Non
 
 
 def rescued_with_snapshot(
-    directory: Path, slot: int, membership: Membership = FOUNDING, *, by_files: bool = False
+    directory: Path, slot: int, membership: Membership = FOUNDING, *, keeps_log: bool = False
 ) -> Recovered:
     snapshots = SnapshotStore(directory / DIRECTORY_NAME, IDENTITY.cluster)
     made(snapshots, slot, cluster=IDENTITY.cluster, membership=membership)
-    rescue(directory, IDENTITY, FOUNDING, NOW, by_files=by_files)
+    rescue(directory, IDENTITY, FOUNDING, NOW, keeps_log=keeps_log)
     store = LmdbStore(directory, IDENTITY)
     recovered = store.recover()
     store.close()
@@ -81,9 +81,9 @@ def test_it_follows_a_change_of_members_that_only_the_snapshot_knows_to_be_chose
     assert (recovered.chosen, recovered.votes) == (4, {5: value(5), 6: Vote(BALLOT, alone.batch())})
 
 
-@pytest.mark.parametrize(("slot", "by_files"), [(1, False), (3, False), (9, True)])
-def test_a_log_is_kept_that_leads_to_the_snapshot_or_is_of_files(directory: Path, slot: int, by_files: bool) -> None:
-    recovered = rescued_with_snapshot(directory, slot, by_files=by_files)
+@pytest.mark.parametrize(("slot", "keeps_log"), [(1, False), (3, False), (9, True)])
+def test_a_log_is_kept_on_request_or_if_it_leads_to_the_snapshot(directory: Path, slot: int, keeps_log: bool) -> None:
+    recovered = rescued_with_snapshot(directory, slot, keeps_log=keeps_log)
     assert (recovered.base.slot, recovered.chosen, [*recovered.votes]) == (0, 2, [3, 4, 5, 6])
 
 

@@ -21,7 +21,7 @@ from outlive.files.first_image import FirstImage
 from outlive.files.gate import Client, Gate, Guest, Passage, welcome_of
 from outlive.files.http_door import HttpDoor
 from outlive.files.keyed_gate import KeyedGate
-from outlive.files.mirror import Mirror
+from outlive.files.mirror import MIRROR_NAME, Mirror
 from outlive.files.sums import Comparison
 from outlive.ordering import Ordering
 from outlive.replica.histories import Histories
@@ -75,7 +75,7 @@ class FilesCopy:
         self.welcome = welcome_of(options.cluster)
         self._ordering = ordering
         refuse_if_outvoted(options.data / OUTVOTED)
-        self.mirror = mirror = Mirror(ordering, options.data / "files", ordering.membership.origin)
+        self.mirror = mirror = Mirror(ordering, options.data / MIRROR_NAME, ordering.membership.origin)
         mirror.on_lead = self._follow_lead
         me = Me(options.me, rng.randbytes(16))
         own = None if options.own_is_shared else options.places.own

@@ -31,6 +31,8 @@ from outlive.ordering import Delivered, Ordering
 from outlive.types import NO_BASE, Base, Index, Membership, Slot
 
 T = TypeVar("T")
+MIRROR_NAME = "files"
+"""Of its directory, among a replica's data."""
 
 
 class ImageBroken(StorageBroken):
@@ -215,6 +217,11 @@ async def in_thread(do: Callable[..., T], *what: object) -> T:
         return await asyncio.shield(doing)
     finally:
         await doing
+
+
+def has_stored_image(data: Path) -> bool:
+    """Say whether the replica with this data directory has an image to go on from."""
+    return all((data / MIRROR_NAME / name).exists() for name in ("place", "image"))
 
 
 def _load(file: Path) -> Position | None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
 from collections.abc import Callable, Coroutine
 from typing import Any
@@ -83,9 +82,12 @@ class ByRequests:
         self._ordering.hand_over()
         await self._front.drain(limits.DRAIN_SECONDS_MAX)
         self._copy.desk.close()
-        with contextlib.suppress(TimeoutError):
+        try:
             async with asyncio.timeout_at(late):
                 await self._copy.rest()
+        except TimeoutError:
+            if self._copy.checkpoints is not None:
+                self._copy.checkpoints.give_up_last()
 
     async def close(self) -> None:
         """Cut what is left."""

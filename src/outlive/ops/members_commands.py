@@ -131,10 +131,12 @@ def rescue(
 
 
 def _rescue(config: SidecarConfig) -> Rescued:
+    from outlive.files.mirror import has_stored_image  # at the top, it would slow the start of every command
+
     directory = Path(config.data_dir)
-    by_files = config.files is not None
-    done = rescue_directory(directory, identity(config), founders(config), datetime.now(UTC), by_files=by_files)
-    if by_files:
+    keeps_log = config.files is not None and not has_stored_image(directory)  # its next start deletes its snapshots
+    done = rescue_directory(directory, identity(config), founders(config), datetime.now(UTC), keeps_log=keeps_log)
+    if config.files is not None:
         return done
     chosen, voted = Stopped(directory, identity(config)._replace(epoch=done.epoch)).known()
     try:

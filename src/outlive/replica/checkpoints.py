@@ -167,14 +167,6 @@ class Checkpoints:
 
         `at_end` says whether all that was ordered is applied. Waits while the log still grows, which may be for ever.
         """
-        try:
-            await self._take_last(at_end)
-        except asyncio.CancelledError:
-            if not self._has_snapshot_at(self._applier.applied):
-                log.warning("no last snapshot was taken in time", hint="a deploy needs one; `--keep-log` does not")
-            raise
-
-    async def _take_last(self, at_end: Callable[[], bool]) -> None:
         applied: Index | None = None
         while not at_end() or applied != self._applier.applied or self.under_way:
             applied = self._applier.applied
@@ -189,6 +181,11 @@ class Checkpoints:
                 await self._task
         if self._has_snapshot_at(applied):
             log.info("the last snapshot holds all writes", index=applied)
+
+    def give_up_last(self) -> None:
+        """Learn that the time for the last one has run out."""
+        if not self._has_snapshot_at(self._applier.applied):
+            log.warning("no last snapshot was taken in time", hint="a deploy needs one; `--keep-log` does not")
 
     def _has_snapshot_at(self, index: Index | None) -> bool:
         return bool(self._store.held) and self._store.held[0].index == index

@@ -410,7 +410,7 @@ class Majority:
         """
         if self.rulings.of(index) is None and self.ahead.electorate.voters == (self._me,):
             log.warning("the lost replicas had set a command aside, so it is set aside again", index=index)
-            self.rulings.tell(SetAside(index, has_retrial=True))
+            self.rulings.tell(SetAside(index, replaces_ruling=True))
 
     def _blame_for(self, index: Index) -> Blame:
         if self.agreement.omissions.has_found(index):

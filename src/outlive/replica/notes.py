@@ -53,6 +53,8 @@ class SetAside(msgspec.Struct, frozen=True, array_like=True, tag=1):
     index: Index
     has_retrial: bool = False
     """What follows the command is compared anew (see `retrials`). Notes of earlier builds have no such answer."""
+    replaces_ruling: bool = False
+    """It stands for a ruling that was lost in a rescue. Later answers were agreed without the command, so they bind."""
 
 
 class Unrepeatable(msgspec.Struct, frozen=True, array_like=True, tag=2):

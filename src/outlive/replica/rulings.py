@@ -408,6 +408,9 @@ class Rulings:
         up to 19. Failures stay: their clients may have sent them again. The note's retrial compares the copies.
         """
         index = note.index
+        if note.replaces_ruling:
+            self._set_aside(Ruling(index, "operator"))
+            return
         if note.has_retrial:
             self.retrials[at] = Retrial(index, at, self._agreement.executed)
             self._set_aside_notes.add(at)

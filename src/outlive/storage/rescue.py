@@ -54,11 +54,11 @@ class Rescued(NamedTuple):
 
 
 def rescue(
-    directory: Path, identity: Identity, membership: Membership, now: datetime, *, by_files: bool = False
+    directory: Path, identity: Identity, membership: Membership, now: datetime, *, keeps_log: bool = False
 ) -> Rescued:
     """Make the replica in `directory` the only member of its cluster; `membership` is the one it was founded with.
 
-    A copy `by_files` keeps its log. It may have no stored image, and then its next start deletes its snapshots.
+    With `keeps_log`, no snapshot becomes the start of the log.
 
     Raises `IdentityRefused` if the directory is not this replica's, holds nothing or is in use, `Misuse` if the replica
     is no member, and `StorageBroken` if the log is damaged or the disk refuses.
@@ -69,7 +69,7 @@ def rescue(
             slots = ", ".join(map(str, store.damaged))
             raise StorageBroken(f"{directory}: log is damaged at slot {slots}", "rescue another replica")
         recovered = store.recover()
-        snapshot = None if by_files else SnapshotStore(directory / DIRECTORY_NAME, identity.cluster).newest_sound()
+        snapshot = None if keeps_log else SnapshotStore(directory / DIRECTORY_NAME, identity.cluster).newest_sound()
         if snapshot is not None and not _leads_to(snapshot.manifest.facts, recovered):
             recovered = _after(snapshot.manifest.facts, recovered)
         before = recovered.membership or membership
