@@ -114,6 +114,12 @@ def test_an_answer_may_be_drawn_by_chance() -> None:
     assert bench.program.state.executed == []
 
 
+def test_until_the_operator_mends_that() -> None:
+    bench = Bench()
+    bench.program.surroundings.faults.is_chance_mended = True
+    assert len({*bench.ask(*(delivered(write_call(n, Handler.GUESSES), n) for n in (1, 2)))}) == 1
+
+
 def test_a_call_may_be_lost_whether_it_was_executed_or_not() -> None:
     executed = set()
     for seed in range(20):

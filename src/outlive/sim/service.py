@@ -183,7 +183,7 @@ class Program(Process):
         if handler is Handler.RAISES:
             return 500, b"Internal Server Error"
         if handler is Handler.GUESSES:
-            return 201, b"%d" % world.rng.getrandbits(32)
+            return 201, b"mended" if world.faults.is_chance_mended else b"%d" % world.rng.getrandbits(32)
         if handler is Handler.ENDS:
             self.kill()
         elif handler is Handler.HANGS:

@@ -17,6 +17,7 @@ from outlive.replica.desk import World
 from outlive.replica.majority import MajorityOptions
 from outlive.replica.notes import Resume, SetAside
 from outlive.replica.options import CopyOptions
+from outlive.replica.retrials import IN_A_REPLAY
 from outlive.replica.wiring import Copy, Saving
 from outlive.sim.child import Child, Driver
 from outlive.sim.judged import JudgedCodec, JudgedCore, JudgedSnapshots, judge_differences
@@ -98,9 +99,14 @@ class Sidecar:
         return self.copy.applier.point
 
     def see_to_letters(self) -> None:
-        """Decide what only an operator can: go on after an answer drawn by chance, set aside what nobody knows of."""
+        """Decide what only an operator can: go on after an answer drawn by chance, set aside what nobody knows of.
+
+        A sole voter agrees with itself on such an answer, and no newcomer can repeat it. Then no drop helps, and the
+        operator mends the service.
+        """
         rulings, halt = self.copy.majority.rulings, self.copy.applier.sessions.halt
         if halt is not None:
+            self._machine.world.faults.is_chance_mended |= halt.differing == IN_A_REPLAY
             rulings.tell(Resume(halt.index))
         if rulings.undecided:
             rulings.tell(SetAside(rulings.undecided, has_retrial=True))

@@ -298,6 +298,8 @@ class Faults:
         self._dice = {fault: random.Random(f"{fault} {seed}") for fault in rates}
         self._rates = dict(rates)
         self.hits = dict.fromkeys(rates, 0)
+        self.is_chance_mended = False
+        """The operator has changed the service, so that it draws no more answers by chance."""
 
     def rate(self, fault: Fault) -> float:
         """Return the rate of `fault` as it is now, 0 if this seed does not bring it."""
