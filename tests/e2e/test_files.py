@@ -17,6 +17,8 @@ from pathlib import Path
 import pytest
 from tests.e2e.harness import LOST, Client, Cluster, Clusters, NotSent, eventually
 
+from outlive.files.mirror import MIRROR_NAME, stored_position
+from outlive.ops import hatch
 from outlive.replica.service import SHARED_PORT
 
 NOTES = Path(__file__).parents[1] / "files" / "apps" / "notes.py"
@@ -63,6 +65,28 @@ def test_what_was_answered_outlives_whoever_executes(clusters: Clusters, project
     assert {*told} <= {*notes}
     assert len(notes) == len({*notes}), "nothing is done twice"
     assert [path.name for path in (project / "data").iterdir()] == ["readme"], "nothing of the user's is written to"
+
+
+@pytest.mark.slow
+def test_a_replica_is_rescued_that_had_just_taken_an_image(clusters: Clusters, project: Path, tmp_path: Path) -> None:
+    """Its log ends before that, and before a change of members that the image knows of."""
+    cluster = clusters.start(COMMAND, "--files", "data", project=project)
+    data, members = cluster.data_dir / "r1" / "data", (sys.executable, "-m", "outlive", "members")
+    assert write(cluster, "one")
+    assert cluster.stop() == 0
+    shutil.copytree(data, tmp_path / "earlier", ignore=shutil.ignore_patterns(MIRROR_NAME, hatch.NAME))
+    cluster = clusters.start(COMMAND, "--files", "data", project=project)
+    subprocess.run([*members, "remove", "r3", "--data-dir", cluster.data_dir], check=True)
+    later = [f"note-{number}" for number in range(30)]
+    assert all(write(cluster, text) for text in later)
+    applied = cluster.leader().applied or 0
+    eventually(lambda: (stored := stored_position(data)) and stored.base.index >= applied, 30, "the image is stored")
+    assert cluster.stop() == 0
+    shutil.copytree(tmp_path / "earlier", data, dirs_exist_ok=True)
+    subprocess.run([*members, "rescue", "r1", "--majority-is-lost", "--data-dir", cluster.data_dir], check=True)
+    cluster = clusters.start(COMMAND, "--files", "data", project=project)
+    assert write(cluster, "last")
+    assert read(cluster) == ["one", *later, "last"]
 
 
 @pytest.mark.slow

@@ -15,7 +15,7 @@ from outlive import limits
 from outlive.errors import StorageBroken
 from outlive.files.changes import Change, File, Write, pack
 from outlive.files.entries import NOTHING, Entry, Lead, Name, Part, Update, batch_of, entries_for
-from outlive.files.mirror import MIRROR_NAME, Mirror, has_stored_image
+from outlive.files.mirror import MIRROR_NAME, Mirror, stored_position
 from outlive.types import ReplicaId, founding
 
 
@@ -66,11 +66,15 @@ async def test_a_stored_place_is_gone_on_from(tmp_path: Path) -> None:
     assert (made.image.files / "note").read_bytes() == b"three"
 
 
-async def test_a_rescue_can_tell_whether_one_is_stored(tmp_path: Path) -> None:
+async def test_a_rescue_can_tell_where_one_is_stored(tmp_path: Path) -> None:
     made = await mirror(tmp_path / MIRROR_NAME, *LOG[:3])
-    assert not has_stored_image(tmp_path)
+    assert stored_position(tmp_path) is None
     await made.store()
-    assert has_stored_image(tmp_path)
+    assert stored_position(tmp_path) == made.stored
+    (tmp_path / MIRROR_NAME).rename(made.new)
+    assert stored_position(tmp_path) == made.stored, "the next start finishes what `replace` began"
+    (made.new / "image").rename(tmp_path / "lost")
+    assert stored_position(tmp_path) is None
 
 
 async def test_no_place_is_stored_between_the_parts_of_an_update(tmp_path: Path) -> None:

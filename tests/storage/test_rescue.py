@@ -17,15 +17,16 @@ from outlive.errors import IdentityRefused, Misuse, StorageBroken
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME, Mode, claim
 from outlive.storage.lmdb import LmdbStore
-from outlive.storage.rescue import AUDIT_NAME, rescue
+from outlive.storage.rescue import AUDIT_NAME, Start, rescue
 from outlive.storage.snapshots import DIRECTORY_NAME, SnapshotStore
-from outlive.types import NOOP, Membership, ReplicaId, Vote, founding
+from outlive.types import NO_BASE, NOOP, Membership, ReplicaId, Vote, founding
 
 FOUNDING = founding({ReplicaId(n): f"10.0.0.{n}:4000" for n in (1, 2, 3)})
 NOW = datetime(2031, 5, 6, 7, 8, 9, tzinfo=UTC)
 ONE = ReplicaId(1)
 ALONE = ((ONE, "10.0.0.1:4000"),)
 SURVIVOR = Membership(1, (ONE,), (), ALONE, ReplicaId(3), FOUNDING.voters)
+NO_IMAGE = Start(NO_BASE, FOUNDING)
 
 
 @pytest.fixture
@@ -55,11 +56,11 @@ def test_the_survivor_is_the_cluster_and_keeps_its_votes(directory: Path) -> Non
 
 
 def rescued_with_snapshot(
-    directory: Path, slot: int, membership: Membership = FOUNDING, *, keeps_log: bool = False
+    directory: Path, slot: int, membership: Membership = FOUNDING, image: Start | None = None
 ) -> Recovered:
     snapshots = SnapshotStore(directory / DIRECTORY_NAME, IDENTITY.cluster)
     made(snapshots, slot, cluster=IDENTITY.cluster, membership=membership)
-    rescue(directory, IDENTITY, FOUNDING, NOW, keeps_log=keeps_log)
+    rescue(directory, IDENTITY, FOUNDING, NOW, image)
     store = LmdbStore(directory, IDENTITY)
     recovered = store.recover()
     store.close()
@@ -81,10 +82,26 @@ def test_it_follows_a_change_of_members_that_only_the_snapshot_knows_to_be_chose
     assert (recovered.chosen, recovered.votes) == (4, {5: value(5), 6: Vote(BALLOT, alone.batch())})
 
 
-@pytest.mark.parametrize(("slot", "keeps_log"), [(1, False), (3, False), (9, True)])
-def test_a_log_is_kept_on_request_or_if_it_leads_to_the_snapshot(directory: Path, slot: int, keeps_log: bool) -> None:
-    recovered = rescued_with_snapshot(directory, slot, keeps_log=keeps_log)
+@pytest.mark.parametrize(("slot", "image"), [(1, None), (3, None), (9, NO_IMAGE)])
+def test_a_log_is_kept_if_the_next_start_needs_it(directory: Path, slot: int, image: Start | None) -> None:
+    recovered = rescued_with_snapshot(directory, slot, image=image)
     assert (recovered.base.slot, recovered.chosen, [*recovered.votes]) == (0, 2, [3, 4, 5, 6])
+
+
+@pytest.mark.parametrize(("snapshot", "image"), [(1, 9), (9, 1)])
+def test_a_copy_by_files_goes_on_from_what_is_further(directory: Path, snapshot: int, image: int) -> None:
+    recovered = rescued_with_snapshot(directory, snapshot, image=Start(facts(image).base, FOUNDING))
+    assert (recovered.base, recovered.votes) == (facts(9).base, {10: Vote(BALLOT, SURVIVOR.batch())})
+
+
+def test_a_copy_by_files_is_refused_if_no_image_leads_to_its_log(directory: Path) -> None:
+    """It would be called rescued, delete its snapshots at the next start, and wait for ever."""
+    store = LmdbStore(directory, IDENTITY)
+    store.commit([Persist(1, BALLOT, [], 2, None, facts(2).base)])
+    store.close()
+    with pytest.raises(StorageBroken, match="its log starts at slot 3, and no image leads there"):
+        rescued_with_snapshot(directory, 9, image=NO_IMAGE)
+    assert not (directory / AUDIT_NAME).exists()
 
 
 def test_a_second_rescue_changes_no_vote(directory: Path) -> None:

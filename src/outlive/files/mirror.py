@@ -219,9 +219,12 @@ async def in_thread(do: Callable[..., T], *what: object) -> T:
         await doing
 
 
-def has_stored_image(data: Path) -> bool:
-    """Say whether the replica with this data directory has an image to go on from."""
-    return all((data / MIRROR_NAME / name).exists() for name in ("place", "image"))
+def stored_position(data: Path) -> Position | None:
+    """Return where the replica with this data directory will open its image; None if it has none. Changes nothing."""
+    directory = data / MIRROR_NAME
+    if not directory.exists():
+        directory = directory.with_suffix(".new")  # the power went in the middle of `replace`
+    return _load(directory / "place") if (directory / "image").exists() else None
 
 
 def _load(file: Path) -> Position | None:

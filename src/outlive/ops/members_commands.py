@@ -23,8 +23,9 @@ from outlive.ops.memberships import PAUSE_SECONDS, Cluster, Supervised, Unsuperv
 from outlive.ops.options import Admin, Color, DataDir, Format, Replica, Tls, known_name, run_directory, sidecar_listener
 from outlive.ops.version import Stopped
 from outlive.replica.majority import DIRECTORY_NAME, forget_lost_answers
-from outlive.storage.rescue import Rescued
+from outlive.storage.rescue import Rescued, Start
 from outlive.storage.rescue import rescue as rescue_directory
+from outlive.types import NO_BASE
 
 app = typer.Typer(no_args_is_help=True, help="Show and change who takes part in the running cluster.")
 
@@ -131,12 +132,10 @@ def rescue(
 
 
 def _rescue(config: SidecarConfig) -> Rescued:
-    from outlive.files.mirror import has_stored_image  # at the top, it would slow the start of every command
-
     directory = Path(config.data_dir)
-    keeps_log = config.files is not None and not has_stored_image(directory)  # its next start deletes its snapshots
-    done = rescue_directory(directory, identity(config), founders(config), datetime.now(UTC), keeps_log=keeps_log)
-    if config.files is not None:
+    image = None if config.files is None else _image(config)
+    done = rescue_directory(directory, identity(config), founders(config), datetime.now(UTC), image)
+    if image is not None:
         return done
     chosen, voted = Stopped(directory, identity(config)._replace(epoch=done.epoch)).known()
     try:
@@ -144,6 +143,13 @@ def _rescue(config: SidecarConfig) -> Rescued:
     except OSError as error:
         raise StorageBroken(f"{error.strerror} - {error.filename}", "mend that, and rescue it again") from error
     return done
+
+
+def _image(config: SidecarConfig) -> Start:
+    from outlive.files.mirror import stored_position  # at the top, it would slow the start of every command
+
+    stored = stored_position(Path(config.data_dir))
+    return Start(stored.base, stored.membership) if stored else Start(NO_BASE, founders(config))
 
 
 def _cluster(data_dir: Path | None, admin: str | None, tls: Path | None, address: str | None = None) -> Cluster:

@@ -10,8 +10,8 @@ and has taken the survivor that is furthest. What can be done is done:
 - Votes above the chosen prefix stay, for they may have been chosen: the survivor, being alone, chooses them anew. All
   but changes of membership, which would bring back the members that are lost, and of which nothing else depends: their
   slots become no-ops.
-- A snapshot that is further than the log becomes its start, before the survivor's membership is added. Otherwise the
-  next start would skip that entry, and answers would wait for ever for the voters that the snapshot names.
+- A snapshot or an image that is further than the log becomes its start, before the survivor's membership is added.
+  Otherwise the next start would skip that entry, and answers would wait for ever for the voters that are lost.
 
 Damage is refused: with no peer left there is nothing to repair it with.
 """
@@ -31,9 +31,8 @@ from outlive.errors import Misuse, StorageBroken
 from outlive.storage import Identity
 from outlive.storage.identity import claimed_mode
 from outlive.storage.lmdb import LmdbStore
-from outlive.storage.manifest import Facts
 from outlive.storage.snapshots import DIRECTORY_NAME, SnapshotStore
-from outlive.types import NOOP, Ballot, Membership, ReplicaId, Slot, Vote
+from outlive.types import NOOP, Ballot, Base, Membership, ReplicaId, Slot, Vote
 
 AUDIT_NAME = "audit.jsonl"
 
@@ -53,15 +52,22 @@ class Rescued(NamedTuple):
     after: Membership
 
 
+class Start(NamedTuple):
+    """The place in the log that a snapshot or an image stands for."""
+
+    base: Base
+    membership: Membership
+
+
 def rescue(
-    directory: Path, identity: Identity, membership: Membership, now: datetime, *, keeps_log: bool = False
+    directory: Path, identity: Identity, membership: Membership, now: datetime, image: Start | None = None
 ) -> Rescued:
     """Make the replica in `directory` the only member of its cluster; `membership` is the one it was founded with.
 
-    With `keeps_log`, no snapshot becomes the start of the log.
+    A copy by files has an `image`, at slot 0 if none is stored.
 
     Raises `IdentityRefused` if the directory is not this replica's, holds nothing or is in use, `Misuse` if the replica
-    is no member, and `StorageBroken` if the log is damaged or the disk refuses.
+    is no member, and `StorageBroken` if the log is damaged, the image is missing or the disk refuses.
     """
     store = LmdbStore(directory, identity, claimed_mode(directory))
     try:
@@ -69,9 +75,13 @@ def rescue(
             slots = ", ".join(map(str, store.damaged))
             raise StorageBroken(f"{directory}: log is damaged at slot {slots}", "rescue another replica")
         recovered = store.recover()
-        snapshot = None if keeps_log else SnapshotStore(directory / DIRECTORY_NAME, identity.cluster).newest_sound()
-        if snapshot is not None and not _leads_to(snapshot.manifest.facts, recovered):
-            recovered = _after(snapshot.manifest.facts, recovered)
+        start = _next_start(directory, identity, image)
+        if image is not None and start is not None and start.base.slot < recovered.base.slot:
+            what = f"{directory}: its log starts at slot {recovered.base.slot + 1}, and no image leads there"
+            kept = f"if there is none, keep {directory / DIRECTORY_NAME}: the next start deletes what it has fetched"
+            raise StorageBroken(what, f"rescue another replica; {kept}")
+        if start is not None and not _leads_to(start, recovered):
+            recovered = _after(start, recovered)
         before = recovered.membership or membership
         done = Rescued(
             now.isoformat(),
@@ -92,21 +102,31 @@ def rescue(
         store.close()
 
 
-def _leads_to(facts: Facts, recovered: Recovered) -> bool:
-    """Say whether the log has all that a snapshot stands for. After a kill, its last slots are only votes."""
-    votes = map(recovered.votes.get, range(recovered.chosen + 1, facts.base.slot + 1))
-    return all(vote and vote.ballot == facts.base.ballot and not Membership.of(vote.batch) for vote in votes)
+def _next_start(directory: Path, identity: Identity, image: Start | None) -> Start | None:
+    """Return what the replica will go on from: its newest snapshot or its image, whichever is further."""
+    if image is not None and not image.base.slot:
+        return image  # its snapshots may hold an image that it has discarded, so its next start deletes them
+    snapshot = SnapshotStore(directory / DIRECTORY_NAME, identity.cluster).newest_sound()
+    if snapshot is None or (image is not None and image.base.slot >= snapshot.slot):
+        return image
+    return Start(snapshot.manifest.facts.base, snapshot.manifest.facts.membership)
 
 
-def _after(facts: Facts, recovered: Recovered) -> Recovered:
-    """Return the log as it is once it starts at a snapshot. No later vote keeps a lower ballot: Raft's never fall."""
-    base = facts.base
+def _leads_to(start: Start, recovered: Recovered) -> bool:
+    """Say whether the log has all slots up to `start`. After a kill, its last slots are only votes."""
+    votes = map(recovered.votes.get, range(recovered.chosen + 1, start.base.slot + 1))
+    return all(vote and vote.ballot == start.base.ballot and not Membership.of(vote.batch) for vote in votes)
+
+
+def _after(start: Start, recovered: Recovered) -> Recovered:
+    """Return the log as it is once it starts there. No later vote keeps a lower ballot: Raft's never fall."""
+    base = start.base
     votes = {
         slot: Vote(max(vote.ballot, base.ballot), vote.batch)
         for slot, vote in recovered.votes.items()
         if slot > base.slot
     }
-    membership = max(recovered.membership or facts.membership, facts.membership, key=lambda one: one.version)
+    membership = max(recovered.membership or start.membership, start.membership, key=lambda one: one.version)
     return Recovered(max(recovered.promised, base.ballot), votes, base.slot, base.ballot, base, membership)
 
 
