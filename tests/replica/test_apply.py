@@ -195,7 +195,7 @@ async def test_a_call_without_a_proper_answer_stops_the_loop(copy: Copy) -> None
     copy.ordering.log = [batch_of(command(1), command(2))]
     copy.start()
     await until(lambda: copy.troubles)
-    assert [failed.fate for failed in copy.troubles] == [Fate.HUNG_UP]
+    assert [failed.fate for failed in copy.troubles] == [Fate.UNANSWERED]
     copy.applier.advance()
     assert (copy.applier.applied, copy.applier.current_index) == (0, 1)
     assert copy.service.bodies() == [b"1"]

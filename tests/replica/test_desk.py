@@ -263,6 +263,19 @@ async def test_a_lost_command_is_proposed_again_under_its_id(copy: Copy, service
     assert len(service.got) == 1
 
 
+async def test_a_call_without_a_key_is_no_replay_though_a_snapshot_held_its_answer(copy: Copy) -> None:
+    copy.ordering.chooses = False
+    replies = copy.submit()
+    await until(lambda: copy.proposed())
+    tell_desk, copy.applier.on_applied = copy.applier.on_applied, lambda _: None  # a restore tells the desk nothing
+    copy.ordering.deliver(copy.ordering.proposed[0])
+    await until(lambda: copy.applier.applied == 1)
+    copy.applier.on_applied = tell_desk
+    copy.ordering.deliver(copy.ordering.proposed[0])
+    reply = await answer(replies)
+    assert (reply.index, reply.replayed) == (1, False)
+
+
 async def test_a_command_that_went_to_who_led_before_is_proposed_again_to_who_leads_now(
     copy: Copy, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -150,8 +150,8 @@ async def test_calls_beyond_the_bound_are_refused(
 @pytest.mark.parametrize(
     ("answer", "fresh", "kept"),
     [
-        (hang_up, Fate.HUNG_UP, Fate.LOST),
-        (raw(b"", close=True), Fate.HUNG_UP, Fate.LOST),
+        (hang_up, Fate.UNANSWERED, Fate.LOST),
+        (raw(b"", close=True), Fate.UNANSWERED, Fate.LOST),
         (raw(b"HTTP/1.1 200 OK\r\nContent-Le", close=True), Fate.BROKEN, Fate.BROKEN),
         (raw(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nab", close=True), Fate.BROKEN, Fate.BROKEN),
         (raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nab", close=True), Fate.BROKEN, Fate.BROKEN),
@@ -381,7 +381,7 @@ async def test_an_idle_connection_makes_room_for_others(
     await until(lambda: not service.open)
 
 
-@pytest.mark.parametrize(("retry_lost", "calls", "last"), [(True, 2, Fate.HUNG_UP), (False, 1, Fate.LOST)])
+@pytest.mark.parametrize(("retry_lost", "calls", "last"), [(True, 2, Fate.UNANSWERED), (False, 1, Fate.LOST)])
 async def test_only_safe_calls_are_sent_again_and_only_after_a_kept_connection_failed(
     service: TinyService, connect: Connect, retry_lost: bool, calls: int, last: Fate
 ) -> None:
@@ -448,7 +448,7 @@ async def test_a_safe_call_is_not_sent_again_after_a_fresh_connection_failed(
     service: TinyService, connect: Connect
 ) -> None:
     service.answer = hang_up
-    assert await fate(connect(service, retry_lost=True)) is Fate.HUNG_UP
+    assert await fate(connect(service, retry_lost=True)) is Fate.UNANSWERED
     assert len(service.got) == 1
 
 
@@ -471,7 +471,7 @@ async def test_a_reset_fails_what_is_under_way_and_what_waits(service: TinyServi
     asked = asyncio.gather(*(fate(one) for _ in range(3)))
     await until(lambda: service.got)
     one.reset()
-    assert await asked == [Fate.HUNG_UP, Fate.NOT_SENT, Fate.NOT_SENT]
+    assert await asked == [Fate.UNANSWERED, Fate.NOT_SENT, Fate.NOT_SENT]
     assert len(service.got) == 1
 
 

@@ -46,7 +46,7 @@ async def test_answers_that_come_together_are_matched_in_order(service: TinyServ
     assert service.connections == 1
 
 
-@pytest.mark.parametrize(("length", "fate"), [(b"Content-Length: 0\r\n", Fate.LOST), (b"", Fate.HUNG_UP)])
+@pytest.mark.parametrize(("length", "fate"), [(b"Content-Length: 0\r\n", Fate.LOST), (b"", Fate.UNANSWERED)])
 async def test_a_refusal_that_ends_the_connection_is_not_taken_for_the_first_answer(
     service: TinyService, connect: Connect, length: bytes, fate: Fate
 ) -> None:

@@ -157,7 +157,7 @@ class Waiter:
         self.applied_at: Index = 0
         """Where this copy came to it in the log, be that a repeat. The reply leaves once that much is agreed."""
         self.executed_at: Index = 0
-        """Where this copy executed it; 0 if it has not, or gave an earlier answer again."""
+        """Where this copy executed it, or stored a refusal in its place; 0 before that, and for a repeat."""
         self.reply: Reply | None = None
         """This copy's answer, until a majority gave the same."""
 
@@ -441,7 +441,8 @@ class AnswerDesk:
         if waiter is not None and waiter.reply is None and waiter.is_answered_by(applied):
             first = self._applier.sessions.find(command.request_id)
             index = first.index if first and applied.replayed else applied.index
-            replayed = applied.replayed or command.seed != waiter.seed
+            has_key = bool(waiter.fingerprint)  # without one, only this desk can have sent the command twice
+            replayed = has_key and (applied.replayed or command.seed != waiter.seed)
             waiter.reply = Reply(applied.outcome, index, command.request_id, replayed)
             waiter.applied_at, waiter.taken = applied.index, True
             waiter.executed_at = index if first and first.index == applied.index else 0

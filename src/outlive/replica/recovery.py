@@ -403,7 +403,7 @@ class Recovery:
         SILENT                            suspect                      named, and tried again after each rebuild
         any other, and the service ended  suspect                      inquest
         LOST, or one of several           suspect                      tried again on a connection of its own
-        HUNG_UP, BROKEN or MALFORMED      502, see `broken_off`        the same, and compared with the agreed one
+        UNANSWERED, BROKEN or MALFORMED   502, see `broken_off`        the same, and compared with the agreed one
 
         An agreed 503 that gets no answer twice in a row is left out: see `_agreed_got_no_answer`.
         What kept a service busy before `began_at` does not count, for that was another process.
@@ -439,7 +439,7 @@ class Recovery:
                     self._lane.single_use = True  # so that the failure of a connection is that of its call
                     self.on_single_use()
                 return failed.why
-            # HUNG_UP, BROKEN or MALFORMED: the service got just this call, and lives. So that is its answer.
+            # UNANSWERED, BROKEN or MALFORMED: the service got just this call, and lives. So that is its answer.
             log.warning("bad answer recorded as 502", index=self._applier.current_index, why=failed.why)
             self._applier.settle(broken_off(failed.status) if 200 <= failed.status < 400 else BAD_UPSTREAM)
 

@@ -50,7 +50,7 @@ class Fate(enum.Enum):
 
     NOT_SENT = "nothing was sent: the service does not listen or has ended, or the call was given up before"
     LOST = "the connection ended before an answer began that is surely this call's"
-    HUNG_UP = "the same, of a connection that was opened for this call: it was not closed for being idle"
+    UNANSWERED = "the same, of a connection that was opened for this call: it was not closed for being idle"
     BROKEN = "the connection ended in the middle of the answer"
     MALFORMED = "the answer broke the protocol, or a bound"
     SILENT = "no answer within the time allowed"
@@ -315,7 +315,7 @@ class Connection(asyncio.Protocol):
 
     @property
     def _lost(self) -> Fate:
-        return Fate.LOST if self._used else Fate.HUNG_UP
+        return Fate.LOST if self._used else Fate.UNANSWERED
 
     def _fail(self, failed: CallFailed) -> None:
         """End the connection, and with it the calls: the first of them as `failed`, any others as LOST."""
