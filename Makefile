@@ -74,8 +74,9 @@ sim-seeds: $(INSTALLED)
 	$(BIN)/outlive sim --core raft --seeds $(SEEDS)
 	$(BIN)/outlive sim --files --seeds $(SEEDS)
 
+# These only compute, and the gate gives them only spare processor time. So no usual time limit fits.
 sim-planted: $(INSTALLED)
-	$(BIN)/python -m pytest -m slow --numprocesses 2 tests/sim
+	$(BIN)/python -m pytest -m slow --numprocesses 2 --timeout 3600 --durations 5 tests/sim
 
 recovery: $(INSTALLED) ## measure checkpoints, catch-up, fail-over and growth (20 minutes; RECOVERY=... names some)
 	@.ci/ensure wrk

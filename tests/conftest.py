@@ -11,8 +11,7 @@ from hypothesis import HealthCheck, settings
 settings.register_profile("busy", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("busy")
 
-# Python's default is to look for cycles after every 700 new objects. That takes a tenth of the simulator's time.
-gc.set_threshold(50_000)
+gc.set_threshold(50_000)  # as in the workers of `outlive sim`: the default costs a tenth of the simulator's time
 
 SLOW = ("services", "machines", "kubernetes")
 """Directories whose tests are all slow."""

@@ -23,6 +23,7 @@ def world(**rates: float) -> World:
     return World(swarm(**rates)._replace(replicas=5), PAXOS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ALONE)
 def test_each_lasting_fault_strikes_alone_and_is_survived(fault: Fault) -> None:
     report = world(**{fault.name: 2 * RATES[fault][1]}).run()

@@ -15,6 +15,7 @@ ROT = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("core", KITS)
 @pytest.mark.parametrize("fault", ROT)
 def test_each_damage_strikes_alone_and_is_survived(core: str, fault: Fault) -> None:

@@ -15,14 +15,14 @@ SICK = SOUND._replace(seed=8, failure="one value per slot: r1", last=("1 r1 send
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(400)  # it only computes, and stands back behind all other tests
-def test_a_batch_prints_sums_and_hits_and_is_clean(capsys: pytest.CaptureFixture[str]) -> None:
-    assert batch("raft", 60) == 0
+def test_a_batch_prints_sums_and_fails_if_it_is_too_small_for_some_faults(capsys: pytest.CaptureFixture[str]) -> None:
+    """`make sim` runs batches that are large enough, and they have to be clean."""
+    assert batch("raft", 2) == 1
     out = capsys.readouterr().out
-    assert out.startswith("seeds 60, simulated 0.")
+    assert out.startswith("seeds 2, simulated 0.")
     for fault in Fault:
         assert f"{fault} " in out
-    assert "FAILED" not in out
+    assert "FAILED: seed" not in out
     assert "commands 0" not in out
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import subprocess
 import sys
@@ -13,15 +14,21 @@ from outlive.sim.kits import KITS
 from outlive.sim.planted.table import run_planted
 from outlive.sim.scenario import Scenario, run
 from outlive.sim.swarm import Fault
-from outlive.sim.world import World
+from outlive.sim.world import Report, World
 
 # --- determinism -----------------------------------------------------------------------------------------------------
 
 
+@functools.cache
+def first_run(core: str, seed: int) -> Report:
+    """Run a seed once for all tests that look at it: that takes seconds."""
+    return run(Scenario(core, seed))
+
+
 @pytest.mark.parametrize("core", KITS)
 def test_the_same_seed_gives_the_same_run(core: str) -> None:
-    assert run(Scenario(core, 5)) == run(Scenario(core, 5))
-    assert run(Scenario(core, 5)).digest != run(Scenario(core, 6)).digest
+    assert first_run(core, 5) == run(Scenario(core, 5))
+    assert first_run(core, 5).digest != first_run(core, 6).digest
 
 
 @pytest.mark.parametrize("core", KITS)
@@ -32,7 +39,7 @@ def test_the_hash_seed_of_the_interpreter_changes_nothing(core: str, hash_seed: 
     output = subprocess.run(
         [sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True
     )
-    assert output.stdout.strip() == run(Scenario(core, 5)).digest
+    assert output.stdout.strip() == first_run(core, 5).digest
 
 
 def test_a_failing_seed_fails_the_same_way_again() -> None:
@@ -76,8 +83,9 @@ def test_a_cluster_that_can_make_no_progress_is_a_failure() -> None:
 
 
 @pytest.mark.parametrize("core", KITS)
-@pytest.mark.parametrize("seed", range(1, 9))
+@pytest.mark.parametrize("seed", [5, 6])
 def test_the_real_cores_keep_every_invariant(core: str, seed: int) -> None:
-    report = run(Scenario(core, seed))
+    """`make sim` runs many more seeds."""
+    report = first_run(core, seed)
     assert report.failure == ""
     assert min(report.commands, report.slots, report.elections) > 0

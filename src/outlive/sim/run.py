@@ -7,6 +7,7 @@ such a run would prove less than it seems to.
 
 from __future__ import annotations
 
+import gc
 import multiprocessing
 import os
 from collections import Counter
@@ -21,6 +22,8 @@ from outlive.sim.world import Report
 
 SEEDS_AT_ONCE = 8
 """Seeds handed to a processor at a time: enough to make the hand-over cheap, few enough to keep all busy."""
+GC_THRESHOLD = 50_000
+"""Python's default is to look for cycles after every 700 new objects. That takes a tenth of the simulator's time."""
 
 Task = TypeVar("Task")
 Result = TypeVar("Result")
@@ -48,7 +51,7 @@ def replay(scenario: Scenario) -> int:
 def spread(work: Callable[[Task], Result], tasks: Iterable[Task], at_once: int = SEEDS_AT_ONCE) -> list[Result]:
     """Work on tasks on all processors, `at_once` handed over at a time; the results come in their order."""
     # Fresh interpreters: a fork would copy whatever threads and locks the caller holds.
-    with multiprocessing.get_context("spawn").Pool(os.cpu_count()) as pool:
+    with multiprocessing.get_context("spawn").Pool(os.cpu_count(), gc.set_threshold, [GC_THRESHOLD]) as pool:
         return pool.map(work, tasks, chunksize=at_once)
 
 

@@ -9,7 +9,7 @@ from outlive.sim.planted import table
 from outlive.sim.planted.table import PLANTED, Catch, bent, hunt, main, run_planted, told
 from outlive.sim.world import World
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]  # a change of the code may hide a bug for many seeds
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("name", PLANTED)

@@ -242,15 +242,28 @@ PLANTED: Mapping[str, Planted] = {
 }
 
 TRIED_FIRST: Mapping[str, int] = {
-    "lease read after pause": 28,
-    "lease read after pause, Raft": 13,
-    "reads by an old barrier": 32,
-    "lost pieces of snapshots not asked for again": 15,
+    "skip no-op before config change": 6,
+    "lease read after pause": 4,
+    "lease read after pause, Raft": 5,
+    "batches leave memory before they are on disk": 19,
+    "core not told of a snapshot": 2,
+    "reads before applying": 10,
+    "reads by an old barrier": 43,
+    "lost pieces of snapshots not asked for again": 2,
+    "lost calls recorded as refused": 4,
+    "promise forgotten": 4,
     "files: chosen": 45,
+    "files: barrier-old": 4,
     "files: barrier-first": 15,
     "files: barrier-weak": 29,
+    "files: barrier-wait": 8,
+    "files: reset": 4,
+    "files: start-early": 3,
+    "files: service-image": 4,
+    "files: begun": 2,
     "files: keys-late": 36,
     "files: copy": 14,
+    "files: compare": 7,
 }
 """Seeds that have caught bugs which seldom show. If a change of the code spoils one, the hunt only takes longer."""
 
