@@ -236,6 +236,21 @@ def test_a_new_version_may_migrate_and_the_log_says_what_changed(clusters: Clust
     assert UNCONFIRMED in cluster.log()
 
 
+def test_no_copy_serves_after_a_migration_that_goes_by_the_clock(clusters: Clusters) -> None:
+    """Each copy migrates by itself. They were all ready, with equal digests, and each read out another time."""
+    cluster = clusters.start(NOTES, "--snapshot", "http")
+    write_and_stop(cluster)
+    stuck = Cluster([*NOTES, "--stamp"], cluster.directory, "--snapshot", "http")
+    clusters.started.append(stuck)
+    told = re.compile(r"^(r\d) .*two starts from the last version's snapshot differ in /0/created", re.MULTILINE)
+    eventually(lambda: len({*told.findall(stuck.log())}) == 3, 60, "each copy says why it stays away")
+    assert stuck.find_admin()
+    assert "ready" not in {replica.state for replica in stuck.status().replicas}
+    stuck.stop()
+    mended = clusters.start([*NOTES, "--limit", "9999"], "--snapshot", "http", "--keep-log")
+    assert [answer.body for answer in mended.ask_apps("/notes")] == [b'[{"text": "running"}]'] * 3
+
+
 def test_a_migration_does_not_hide_a_read_that_has_changed(clusters: Clusters) -> None:
     cluster = clusters.start(NOTES, "--snapshot", "http")
     for url in cluster.urls():

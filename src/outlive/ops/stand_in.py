@@ -32,7 +32,7 @@ from outlive.ops.version import Stopped
 from outlive.replica.cross_check import cross_check
 from outlive.replica.difference import gravest_differences
 from outlive.replica.drill import WORK, copied_errors, copied_log
-from outlive.replica.read_back import GIVEN_BACK
+from outlive.replica.read_back import GIVEN_BACK, check_migration
 from outlive.replica.stand_in import DrillReport, StandIn, carry_out, not_taken_back
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Slot
@@ -83,9 +83,7 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path) -> DrillRepo
     stand_in = StandIn(work, service, driver, compose.samples(config), options, config.snapshot.ignore, homes(work))
     given = SnapshotStore(work, config.cluster).held
     if job == "read-back":
-        back = SnapshotStore(work / GIVEN_BACK, config.cluster).held[0]
-        lost = gravest_differences(given[0], back, stand_in.room(), config.snapshot.ignore)
-        return not_taken_back(lost[0], more=len(lost) - 1) if lost else DrillReport("passed")
+        return await _read_back(stand_in, given[0], config, work)
     if job == "cross-check":
         return await _cross_checked(stand_in, given, Stopped(work.parents[1], compose.identity(config)))
     end, start = given  # newest first
@@ -94,6 +92,19 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path) -> DrillRepo
     if config.app.home is None and (path := living_path(work.parents[2], data)):
         return DrillReport("failed", LEADS_TO_LIVING % path)
     return await carry_out(stand_in, start, end, entries, copied_errors(work))
+
+
+async def _read_back(stand_in: StandIn, given: Snapshot, config: SidecarConfig, work: Path) -> DrillReport:
+    back = SnapshotStore(work / GIVEN_BACK, config.cluster).held[0]
+    lost = gravest_differences(given, back, stand_in.room(), config.snapshot.ignore)
+    if not lost:
+        return DrillReport("passed")
+    report = not_taken_back(lost[0], more=len(lost) - 1)
+    if given.manifest.version == config.version:
+        return report
+    if config.state == "contract" or (config.app.home is None and living_path(work.parents[2], given.service())):
+        return report  # a second copy might write into the living one's files
+    return await check_migration(stand_in, given, back, report)
 
 
 def living_path(living: Path, data: Iterable[bytes]) -> str:

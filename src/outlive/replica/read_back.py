@@ -6,12 +6,15 @@ nobody could tell any more.
 
 Other bytes may still mean the same, which a process of its own finds out (see `difference`). And the same bytes may
 hide a loss, so the service also has to answer some reads as before (see `samples`).
+
+A new version may change the state on purpose. But each copy migrates by itself, so all have to come to the same.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
+import shlex
 from pathlib import Path
 from typing import NamedTuple
 
@@ -26,13 +29,20 @@ from outlive.replica.letters import MISSING_STATE
 from outlive.replica.misread import KeptMisread, Misread
 from outlive.replica.restore import Doubt
 from outlive.replica.samples import ANSWER, Samples
-from outlive.replica.stand_in import DrillReport, not_taken_back, take_state
+from outlive.replica.stand_in import DrillReport, StandIn, not_taken_back, take_state
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 
 GIVEN_BACK = "given-back"
 """A directory beside the snapshot, with what the service gave out."""
 OF_THIS_VERSION = "this snapshot, or another of the same version,"
 OF_THE_RUNNING_VERSION = "a snapshot of the version that runs"
+MIGRATES_BY_CHANCE = (
+    "two starts from the last version's snapshot differ in %s, so the copies would part (have the migration use neither"
+    " chance nor a clock, and fill such values in by a write; only if that place holds no state, add"
+    " --snapshot-ignore %s)"
+)
+CLOCK_STEP_SECONDS = 1.0
+"""Between the two starts, so that a clock in whole seconds shows."""
 
 
 class ReadBack(NamedTuple):
@@ -52,6 +62,8 @@ class ReadBack(NamedTuple):
             report = DrillReport("passed") if same else await _compare(self.driver, self.stage, snapshot)
         except (OutliveError, OSError) as error:
             return Doubt(f"its state can't be read back: {error}", certain=False)
+        if report.result == "parted":
+            return Doubt(report.why, certain=True, by_chance=True)
         known = self.misread.against(snapshot.manifest.version)
         lacking = known is not None and known.version == snapshot.manifest.version
         if report.difference is not None and snapshot.manifest.version == self.version:
@@ -81,6 +93,17 @@ class ReadBack(NamedTuple):
             return not_taken_back(found.read, OF_THIS_VERSION)
         known = not_taken_back(found.read, OF_THE_RUNNING_VERSION)  # by its export, or by the restore that all share
         return msgspec.structs.replace(known, why=f"no loss was seen in this one, but {known.why}")
+
+
+async def check_migration(stand_in: StandIn, given: Snapshot, back: Snapshot, report: DrillReport) -> DrillReport:
+    """Return "parted" unless a second start from `given` also comes to `back`; else the `report` on the first."""
+    await asyncio.sleep(CLOCK_STEP_SECONDS)
+    try:
+        await asyncio.to_thread(stand_in.find_nothing)
+        place = stand_in.between(back, (await stand_in.carry_on(given)).state)
+    except (OutliveError, OSError) as error:
+        return msgspec.structs.replace(report, why=f"{report.why}; it is unknown if all copies do the same: {error}")
+    return DrillReport("parted", MIGRATES_BY_CHANCE % (place.where, shlex.quote(place.pattern))) if place else report
 
 
 class _Expected:

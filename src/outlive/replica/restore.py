@@ -65,6 +65,8 @@ class Doubt(NamedTuple):
     """It does not. Else the states could not be compared, only a read differs, or a new version may have migrated."""
     lacking: bool = False
     """The version that took the snapshot is known to leave state out."""
+    by_chance: bool = False
+    """This version migrates it to something else at each start."""
 
 
 class _Detour(NamedTuple):
@@ -257,7 +259,7 @@ class Restorer:
     def _refuse(self, snapshot: Snapshot, doubt: Doubt) -> NoReturn:
         self._pass_over(snapshot)
         why = doubt.why
-        if snapshot.manifest.version != self.version:
+        if snapshot.manifest.version != self.version and not doubt.by_chance:
             if doubt.lacking:  # no failure of this version, which may have mended that
                 raise PassedOver(f"{OLD_VERSION_LACKS}: {doubt.why}")
             if any(one.manifest.version == self.version for one in self._before(snapshot)):

@@ -2,6 +2,7 @@
 
 With `--ids`, each note gets a random id, which no answer shows. With `--limit N` a body of more than N bytes is
 refused, as web frameworks do by default. With `--forget`, notes that are restored have lost their text.
+With `--stamp`, they get the time of the restore.
 `GET /last` tells the last note, which no snapshot holds. Nor does one hold the likes that `POST /like` counts.
 """
 
@@ -11,12 +12,14 @@ import argparse
 import json
 import os
 import threading
+import time
 import uuid
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 OPTIONS = argparse.ArgumentParser()
 OPTIONS.add_argument("--ids", action="store_true")
 OPTIONS.add_argument("--forget", action="store_true")
+OPTIONS.add_argument("--stamp", action="store_true")
 OPTIONS.add_argument("--limit", type=int, default=1 << 30)
 
 notes: list[dict[str, str]] = []
@@ -53,6 +56,8 @@ class Notes(BaseHTTPRequestHandler):
             return
         with lock:
             notes[:] = [{"text": ""} if options.forget else note for note in json.loads(state)]
+            for note in notes if options.stamp else ():
+                note.setdefault("created", str(int(time.time())))
             self.answer(200, {"ok": True})
 
     def body(self) -> bytes:
