@@ -15,7 +15,7 @@ import pytest
 import uvicorn
 from fastapi import FastAPI
 
-from chat import limits
+from chat import limits, tls
 from chat.settings import Settings
 from chat.tokens import Tokens
 from deploy.process import workspace
@@ -42,7 +42,7 @@ async def served(app: FastAPI, port: int = 0) -> AsyncIterator[httpx2.AsyncClien
         await asyncio.sleep(0.01)
     port = server.servers[0].sockets[0].getsockname()[1]
     try:
-        async with httpx2.AsyncClient(base_url=f"http://127.0.0.1:{port}") as client:
+        async with httpx2.AsyncClient(base_url=f"http://127.0.0.1:{port}", verify=tls.authorities()) as client:
             yield client
     finally:
         server.should_exit = True

@@ -19,7 +19,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from chat import limits, observe
+from chat import limits, observe, tls
 from chat.adapters.database import Database
 from chat.bodies import Bounded
 from chat.commands import AnyCommand, Command
@@ -62,6 +62,7 @@ class OrderedCommands:
             base_url=url,
             headers=headers,
             timeout=limits.COMMAND_SECONDS_MAX,
+            verify=tls.authorities(),
             trust_env=False,  # the key is no proxy's business
         )
 

@@ -13,7 +13,7 @@ from typing import Any
 import httpx2
 import structlog
 
-from chat import limits
+from chat import limits, tls
 from chat.problems import Refused, Unavailable, Unknown
 from chat.tokens import SERVICE_KEY
 from chat.users.contract import Credentials, NewUser, Rehash, User, Users
@@ -32,6 +32,7 @@ class UsersClient:
             headers={SERVICE_KEY: service_key},
             timeout=limits.CALL_SECONDS_MAX,
             limits=httpx2.Limits(max_connections=limits.CALLS_AT_ONCE),
+            verify=tls.authorities(),
             trust_env=False,  # services speak to each other directly: the key is no proxy's business
         )
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import httpx2
 
-from chat import limits
+from chat import limits, tls
 from chat.problems import Refused, Unavailable
 from chat.pushes import Heads, Inbox
 from chat.settings import Settings
@@ -30,7 +30,9 @@ class Neighbours:
     def __init__(self, settings: Settings) -> None:
         def client(url: str) -> httpx2.AsyncClient:
             bound = httpx2.Limits(max_connections=limits.CALLS_AT_ONCE)
-            return httpx2.AsyncClient(base_url=url, timeout=limits.CALL_SECONDS_MAX, limits=bound, trust_env=False)
+            return httpx2.AsyncClient(
+                base_url=url, timeout=limits.CALL_SECONDS_MAX, limits=bound, verify=tls.authorities(), trust_env=False
+            )
 
         self._key = {SERVICE_KEY: settings.service_key.get_secret_value()}
         self._router = client(settings.messages_url)

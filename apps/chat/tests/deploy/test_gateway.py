@@ -18,6 +18,7 @@ from starlette.websockets import WebSocket
 from websockets.asyncio.client import connect
 from websockets.typing import Subprotocol
 
+from chat import tls
 from deploy.gateway import SERVICES, Gateway
 from deploy.process import free_port
 
@@ -78,7 +79,7 @@ async def _gateway(directory: Path, **started: int) -> AsyncIterator[tuple[httpx
     async with (
         _services({service: instances[service] for service in started}),
         Gateway(directory, instances) as gateway,
-        httpx2.AsyncClient(base_url=gateway.url) as client,
+        httpx2.AsyncClient(base_url=gateway.url, verify=tls.authorities()) as client,
     ):
         yield client, instances
 
