@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import uuid
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
@@ -23,6 +24,10 @@ from deploy.servers import PostgreSQL
 
 SERVICE_KEY = "the services' key, long enough for all"
 TOKEN_SECRET = "a secret of 32 bytes, or even more"
+
+
+def pytest_collection_finish() -> None:
+    gc.freeze()  # or each full collection looks again at all that was imported
 
 
 def settings(**changes: Any) -> Settings:
