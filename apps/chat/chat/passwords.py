@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import unicodedata
 from collections.abc import Callable
+from functools import cache
 from typing import Annotated, ParamSpec, TypeVar
 
 import bcrypt
@@ -21,6 +22,7 @@ from chat.problems import Refused
 
 P = ParamSpec("P")
 T = TypeVar("T")
+_HASHER = PasswordHasher(time_cost=2, memory_cost=19 * 1024, parallelism=1)
 
 
 def _text(password: SecretStr) -> SecretStr:
@@ -45,14 +47,13 @@ class Passwords:
     """Hashes and verifies, in threads."""
 
     def __init__(self) -> None:
-        self._hasher = PasswordHasher(time_cost=2, memory_cost=19 * 1024, parallelism=1)
         self._slots = asyncio.Semaphore(limits.HASHES_AT_ONCE)
         self._waiting = 0
-        self._nobodys = self._hasher.hash("")
+        self._nobodys = _nobodys_hash()  # now, or the first refusal of nobody would be told by its time
 
     async def hash(self, password: SecretStr) -> str:
         """Return a hash under a new salt; raises Refused (503) when too many wait."""
-        return await self._in_turn(self._hasher.hash, _composed(password))
+        return await self._in_turn(_HASHER.hash, _composed(password))
 
     async def verify(self, hashed: str | None, password: SecretStr) -> bool:
         """Say whether this is the password; for a user whom there is not (None) it takes just as long to say no."""
@@ -60,13 +61,13 @@ class Passwords:
 
     def is_outdated(self, hashed: str) -> bool:
         """Say whether a hash should be made anew while the password is at hand."""
-        return not hashed.startswith("$argon2id$") or self._hasher.check_needs_rehash(hashed)
+        return not hashed.startswith("$argon2id$") or _HASHER.check_needs_rehash(hashed)
 
     def _verify(self, hashed: str, password: str) -> bool:
         try:
             if hashed.startswith("$2"):
                 return bcrypt.checkpw(password.encode()[:72], hashed.encode())  # what bcrypt looks at
-            return self._hasher.verify(hashed, password)
+            return _HASHER.verify(hashed, password)
         except (VerificationError, InvalidHashError, ValueError):
             return False
 
@@ -79,6 +80,11 @@ class Passwords:
                 return await asyncio.to_thread(work, *arguments, **named)
         finally:
             self._waiting -= 1
+
+
+@cache
+def _nobodys_hash() -> str:
+    return _HASHER.hash("")
 
 
 def _composed(password: SecretStr) -> str:
