@@ -92,8 +92,8 @@ def load(cache: Path) -> tuple[Engine, dict[Language, Interpreter]]:
 
 
 def _module(shared: Engine, path: Path) -> Module:
-    content = path.read_bytes()
-    digest, code = content[:32], content[32:]
+    with path.open("rb", buffering=0) as file:  # in two parts, for a slice would be one more copy of 25 MB
+        digest, code = file.read(32), file.readall()
     if hashlib.sha256(code).digest() != digest:
         path.unlink()
         raise ValueError(f"{path} is damaged, and was removed: start again")

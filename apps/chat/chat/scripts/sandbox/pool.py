@@ -56,17 +56,13 @@ class Sandbox:
         self._waiting = 0
 
     async def __aenter__(self) -> Self:
-        """Compile the interpreters if need be, and start the workers. Raises SandboxError if that can't be done."""
+        """Compile the interpreters if need be, and start a worker. Raises SandboxError if that can't be done."""
         await self._prepare()
-        started: list[_Worker] = []
-        try:
-            while len(started) < self._size:
-                started.append(await self._start())
-        except BaseException:
-            await asyncio.gather(*(worker.end() for worker in started))
-            raise
-        for worker in started:
-            self._idle.put_nowait(worker)
+        # One shows that the walls stand. The others start when tasks first come at once, which they may never do.
+        first = await self._start()
+        for _ in range(self._size - 1):
+            self._idle.put_nowait(None)
+        self._idle.put_nowait(first)
         return self
 
     async def __aexit__(
