@@ -10,13 +10,17 @@ from typing import Any
 
 import httpx2
 import pytest
+import pytest_asyncio
 
 from chat.adapters.sources import DirectorySources
 from chat.deployments import Parts, process, store_of_sources
 from chat.scripts.api import build
+from chat.scripts.running import Running
 from chat.service import application
 from chat.tokens import Tokens
 from tests.conftest import SERVICE_KEY, TOKEN_SECRET, served, settings
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 PATH = "/scripts-ms/scripts"
 TRIALS = "/scripts-ms/trials"
@@ -27,12 +31,12 @@ OUTGOING = {"messageBody": "hello", "ownID": ANNA, "recipientIDs": [BERT]}
 INCOMING = {**OUTGOING, "ownID": BERT, "senderID": ANNA}
 
 
-@pytest.fixture(params=["in a directory", "in the table"])
-async def client(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[httpx2.AsyncClient]:
+@pytest_asyncio.fixture(params=["in a directory", "in the table"], loop_scope="module")
+async def client(request: pytest.FixtureRequest, tmp_path: Path, running: Running) -> AsyncIterator[httpx2.AsyncClient]:
     """The service, with sources in either place."""
     parts = Parts(settings(database_url=f"sqlite:///{tmp_path / 'chat.db'}"))
     store = DirectorySources(tmp_path / "sources") if request.param == "in a directory" else None
-    service = build(parts.database, parts.commands, store, parts.running)
+    service = build(parts.database, parts.commands, store, running)
     await parts.database.migrate(["scripts"])
     async with served(application([service], parts.tokens, parts.lives, parts.database.is_there)) as client:
         yield client
@@ -194,6 +198,6 @@ async def test_a_process_of_this_service_alone_keeps_sources_in_its_directory(tm
     assert [path.read_text() for path in sources.iterdir()] == [SHOUT]
 
 
-def test_where_commands_are_ordered_each_copy_has_the_sources_in_its_table() -> None:
+async def test_where_commands_are_ordered_each_copy_has_the_sources_in_its_table() -> None:
     assert store_of_sources(Parts(settings(commands_url="http://127.0.0.1:1"))) is None
     assert store_of_sources(Parts(settings())) is not None

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+import pytest_asyncio
 from sqlalchemy import Engine
 from sqlalchemy import event as hook
 
@@ -20,8 +21,9 @@ from chat.events import Event, Topic, conversation_of
 from chat.scripts.api import build
 from chat.scripts.apply import DELETE, SWITCH, UPLOAD, DeleteScript, SwitchScript, UploadScript
 from chat.scripts.running import RUNS, Running
-from chat.scripts.sandbox import Direction, Sandbox
-from chat.scripts.sandbox.interpreters import CACHE
+from chat.scripts.sandbox import Direction
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 ANNA, BERT, CARA, DORA = 1, 2, 3, 4
 SHOUT = 'def handle(message):\n    return {"messageBody": message["messageBody"].upper()}\n'
@@ -66,10 +68,9 @@ class World(NamedTuple):
         return list(self.arrived)
 
 
-@pytest.fixture
-async def world(tmp_path: Path) -> AsyncIterator[World]:
+@pytest_asyncio.fixture(loop_scope="module")
+async def world(tmp_path: Path, running: Running) -> AsyncIterator[World]:
     database = Database(f"sqlite:///{tmp_path / 'chat.db'}")
-    running = Running(Sandbox(CACHE), None)
     world = World(LocalBus(), LocalCommands(database), [])
 
     async def router(events: Sequence[Event]) -> Sequence[Event]:
@@ -78,7 +79,6 @@ async def world(tmp_path: Path) -> AsyncIterator[World]:
 
     await database.migrate(["scripts"])
     async with AsyncExitStack() as stack:
-        await stack.enter_async_context(running.alive())
         for topic, handler in build(database, world.commands, None, running).topics.items():
             await stack.enter_async_context(world.bus.handling(topic, handler))
         await stack.enter_async_context(world.bus.handling(Topic.ROUTER, router))

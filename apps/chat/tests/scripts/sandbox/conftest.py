@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Any
 
-import pytest
+import pytest_asyncio
 
 from chat.scripts.sandbox import Direction, Language, Sandbox, Task
 from chat.scripts.sandbox.interpreters import CACHE
@@ -27,7 +27,8 @@ def handler(language: Language, body: str) -> str:
     return f"function handle(message)\n{body}\nend"
 
 
-@pytest.fixture
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def sandbox() -> AsyncIterator[Sandbox]:
+    """Each run has a process of its own, so a test leaves nothing in it; who uses it runs in the module's loop."""
     async with Sandbox(CACHE, workers=1) as running:
         yield running

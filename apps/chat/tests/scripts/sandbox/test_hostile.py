@@ -8,6 +8,8 @@ from chat.scripts.sandbox import Language, Sandbox, Task, guest, interpreters
 
 from .conftest import handler, task
 
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
 Case = tuple[Language, str, set[str]]
 
 CASES: dict[str, Case] = {
@@ -144,6 +146,6 @@ async def test_a_source_that_was_never_checked_is_no_crash(sandbox: Sandbox) -> 
         assert verdict.error == "script_error", verdict
 
 
-def test_a_task_that_is_too_large_is_the_callers_mistake() -> None:
+async def test_a_task_that_is_too_large_is_the_callers_mistake() -> None:
     with pytest.raises(AssertionError):
         Task("python", "", "outgoing", {"messageBody": "x" * 300_000}, 0, bytes(16))

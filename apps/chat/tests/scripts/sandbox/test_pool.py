@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -18,6 +19,13 @@ from .conftest import CACHE, handler, task
 
 GOOD = handler("python", "return {'messageBody': 'fine'}")
 LONG = handler("lua", "while true do end")
+
+
+@pytest.fixture
+async def sandbox() -> AsyncIterator[Sandbox]:
+    """One for each test: here its worker is harmed and counted."""
+    async with Sandbox(CACHE, workers=1) as running:
+        yield running
 
 
 def workers() -> list[psutil.Process]:

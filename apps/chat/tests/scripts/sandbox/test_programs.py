@@ -10,6 +10,8 @@ from chat.scripts.sandbox import Language, Sandbox, Verdict
 
 from .conftest import CACHE, INPUT, NOW_MS, handler, task
 
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
 UPPER: dict[Language, str] = {
     "python": handler("python", "return {'messageBody': message['messageBody'].upper() + '!'}"),
     "lua": handler("lua", "return {messageBody = message.messageBody:upper() .. '!'}"),
