@@ -21,11 +21,13 @@ import json
 import re
 import uuid
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import httpx2
 import pytest
+import pytest_asyncio
 from fastapi import APIRouter
 from pydantic import ValidationError
 from websockets.asyncio.client import ClientConnection, connect
@@ -50,15 +52,29 @@ OPEN = {"/register", "/login", "/auth-ms/auth/register", "/auth-ms/auth/login", 
 PASSWORD = "correct horse battery"
 KEY = {"Service-Key": SERVICE_KEY}
 JSON = {"Content-Type": "application/json"}
+IN_THE_MODULES_LOOP = pytest.mark.asyncio(loop_scope="module")
+
+
+@asynccontextmanager
+async def peopled(directory: Path) -> AsyncIterator[httpx2.AsyncClient]:
+    """All services in one process, in which Ada is user 1 and Bob is user 2."""
+    async with serving(directory, *SERVICES) as client:
+        for username in ("ada", "bob"):
+            answer = await client.post("/register", json={"username": username, "password": PASSWORD})
+            assert answer.status_code == 201
+        yield client
 
 
 @pytest.fixture
 async def chat(tmp_path: Path) -> AsyncIterator[httpx2.AsyncClient]:
-    """All services in one process, in which Ada is user 1 and Bob is user 2."""
-    async with serving(tmp_path, *SERVICES) as client:
-        for username in ("ada", "bob"):
-            answer = await client.post("/register", json={"username": username, "password": PASSWORD})
-            assert answer.status_code == 201
+    async with peopled(tmp_path) as client:
+        yield client
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def refusing(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[httpx2.AsyncClient]:
+    """One chat for all tests whose requests are refused before anything is done or counted."""
+    async with peopled(tmp_path_factory.mktemp("refusing")) as client:
         yield client
 
 
@@ -80,35 +96,38 @@ def token_of(user: int) -> str:
     return signed_in(user)["Authorization"].removeprefix("Bearer ")
 
 
-async def test_every_endpoint_but_five_wants_a_good_token(chat: httpx2.AsyncClient) -> None:
+@IN_THE_MODULES_LOOP
+async def test_every_endpoint_but_five_wants_a_good_token(refusing: httpx2.AsyncClient) -> None:
     expired = {"Authorization": f"Bearer {FORGED['expired']}"}
     unsigned = {"Authorization": f"Bearer {FORGED['alg none']}"}
     wrong_key = {"Service-Key": SERVICE_KEY[:-1]}
     bodies = set()
-    closed = [(method, path) for method, path in await operations(chat) if method != "POST" or path not in OPEN]
+    closed = [(method, path) for method, path in await operations(refusing) if method != "POST" or path not in OPEN]
     assert len(closed) > 15
     for method, path in closed:
         for headers in ({}, expired, unsigned, wrong_key):
-            answer = await chat.request(method, path, headers=headers)
+            answer = await refusing.request(method, path, headers=headers)
             assert answer.status_code == 401, (method, path, headers)
             bodies.add(answer.content)
     assert len(bodies) == 1
 
 
-async def test_no_forged_token_opens_a_socket(chat: httpx2.AsyncClient) -> None:
+@IN_THE_MODULES_LOOP
+async def test_no_forged_token_opens_a_socket(refusing: httpx2.AsyncClient) -> None:
     for name, forged in FORGED.items():
         if not re.fullmatch(r"[\w.-]{1,8000}", forged, re.ASCII):
             continue  # no name of a protocol
         with pytest.raises(InvalidStatus) as refused:
-            await connect(socket_url(chat), subprotocols=protocols(forged), proxy=None)
+            await connect(socket_url(refusing), subprotocols=protocols(forged), proxy=None)
         response = refused.value.response
         assert (response.status_code, json.loads(response.body or b"")["code"]) == (401, "unauthorized"), name
 
 
-async def test_another_page_opens_no_socket_with_a_good_token(chat: httpx2.AsyncClient) -> None:
+@IN_THE_MODULES_LOOP
+async def test_another_page_opens_no_socket_with_a_good_token(refusing: httpx2.AsyncClient) -> None:
     with pytest.raises(InvalidStatus) as refused:
         await connect(
-            socket_url(chat),
+            socket_url(refusing),
             subprotocols=protocols(token_of(1)),
             origin="https://evil.example",
             proxy=None,  # type: ignore[arg-type]
@@ -128,13 +147,14 @@ async def test_guessing_ends_after_five_failures_and_tells_nothing(chat: httpx2.
 
 
 @pytest.mark.parametrize("path", sorted(OPEN))
-async def test_what_is_wrong_with_a_password_is_told_without_it(chat: httpx2.AsyncClient, path: str) -> None:
+@IN_THE_MODULES_LOOP
+async def test_what_is_wrong_with_a_password_is_told_without_it(refusing: httpx2.AsyncClient, path: str) -> None:
     for password in ("hunter2" * 20, "hunter2" * 100_000, ["hunter2"], {"hunter2": "hunter2"}):
-        answer = await chat.post(path, json={"username": "eve", "password": password})
+        answer = await refusing.post(path, json={"username": "eve", "password": password})
         assert answer.status_code == 422
         assert "hunter2" not in answer.text
         assert "body.password" in answer.text
-    cut_short = await chat.post(path, content=b'{"username": "eve", "password": "hunter2', headers=JSON)
+    cut_short = await refusing.post(path, content=b'{"username": "eve", "password": "hunter2', headers=JSON)
     assert cut_short.status_code == 422
     assert "hunter2" not in cut_short.text
 
@@ -165,10 +185,11 @@ async def test_a_body_above_a_mebibyte_is_refused(chat: httpx2.AsyncClient) -> N
     assert (await chat.post("/login", json={"username": "ada", "password": PASSWORD})).status_code == 200
 
 
-async def test_a_refusal_is_much_smaller_than_what_it_refuses(chat: httpx2.AsyncClient) -> None:
+@IN_THE_MODULES_LOOP
+async def test_a_refusal_is_much_smaller_than_what_it_refuses(refusing: httpx2.AsyncClient) -> None:
     many = {f"unknown{number}": number for number in range(10_000)}
     for body in (many, {"x" * 100_000: 1}):
-        answer = await chat.post("/login", json=body)
+        answer = await refusing.post("/login", json=body)
         assert answer.status_code == 422
         assert len(answer.content) < 5000
 
@@ -186,10 +207,11 @@ HOSTILE = {
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-async def test_no_body_is_too_strange_to_be_refused(chat: httpx2.AsyncClient, name: str) -> None:
-    for method, path in await operations(chat):
+@IN_THE_MODULES_LOOP
+async def test_no_body_is_too_strange_to_be_refused(refusing: httpx2.AsyncClient, name: str) -> None:
+    for method, path in await operations(refusing):
         if method in ("POST", "PUT", "PATCH"):
-            answer = await chat.request(method, path, content=HOSTILE[name], headers={**JSON, **signed_in(1)})
+            answer = await refusing.request(method, path, content=HOSTILE[name], headers={**JSON, **signed_in(1)})
             assert answer.status_code in (400, 422), (method, path)
 
 
@@ -219,8 +241,9 @@ async def test_a_fault_of_ours_is_told_as_one_and_no_more() -> None:
 
 
 @pytest.mark.parametrize("path", ["/assets/%00", "/assets/%2e%2e/%2e%2e/settings.py", "/assets/" + "x" * 5000, "/%ff"])
-async def test_no_path_leads_to_other_files(chat: httpx2.AsyncClient, path: str) -> None:
-    answer = await chat.get(path)
+@IN_THE_MODULES_LOOP
+async def test_no_path_leads_to_other_files(refusing: httpx2.AsyncClient, path: str) -> None:
+    answer = await refusing.get(path)
     assert (answer.status_code, answer.json()["code"]) == (404, "not_found")
 
 
@@ -257,8 +280,9 @@ async def endless() -> AsyncIterator[bytes]:
         yield b"x" * 65536
 
 
-async def test_where_commands_are_not_ordered_there_is_no_door_for_them(chat: httpx2.AsyncClient) -> None:
-    assert (await chat.post("/commands/users.delete", json={"id": 1}, headers=KEY)).status_code == 404
+@IN_THE_MODULES_LOOP
+async def test_where_commands_are_not_ordered_there_is_no_door_for_them(refusing: httpx2.AsyncClient) -> None:
+    assert (await refusing.post("/commands/users.delete", json={"id": 1}, headers=KEY)).status_code == 404
 
 
 TEXTS = {
