@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import sys
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
@@ -53,12 +54,15 @@ async def found(client: httpx2.AsyncClient, headers: Mapping[str, str], director
     """Return what Schemathesis reports, or nothing if it finds no fault."""
     bearing = [part for name, value in headers.items() for part in ("--header", f"{name}: {value}")]
     program = (sys.executable, "-m", "schemathesis.cli", "--config-file", str(CONFIG), "run")
+    # Beside the tests' directories, for all runs: tables of Unicode, which take three seconds to work out.
+    shared = {"HYPOTHESIS_STORAGE_DIRECTORY": str(directory.parent / "hypothesis")}
     running = await asyncio.create_subprocess_exec(
         *program,
         *bearing,
         *options,
         str(client.base_url.join("/openapi.json")),
         cwd=directory,
+        env={**os.environ, **shared},
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.STDOUT,
     )
