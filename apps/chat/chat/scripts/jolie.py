@@ -45,6 +45,8 @@ HEAP = "-Xmx512m -XX:+UseSerialGC -XX:-UsePerfData"
 PROGRAM = "script.ol"
 DETAIL_CHARACTERS = 400
 """Of what Jolie says of an error."""
+LOOK_SECONDS = 0.2
+"""Between looks at how much a program has written."""
 ERROR = re.compile(rf"{re.escape(PROGRAM)}:(\d+): error: (.*)")
 
 
@@ -52,7 +54,7 @@ class Ended(NamedTuple):
     """How a run of the command ended."""
 
     code: int | None
-    """None if it took too long."""
+    """None if it took too long, or wrote too much."""
     output: str
     errors: str
 
@@ -107,8 +109,12 @@ def _read(path: Path) -> str:
     return path.read_bytes().decode(errors="replace")
 
 
+def _size(path: Path) -> int:
+    return path.stat().st_size
+
+
 async def _code_of(command: Sequence[str], directory: Path) -> int | None:
-    """Run a command to its end in a directory, and return its exit code, or None if it took too long.
+    """Run a command to its end in a directory, and return its exit code, or None if it took too long or wrote too much.
 
     Files take what it writes: their size has a limit, and nobody has to read along.
     """
@@ -125,13 +131,22 @@ async def _code_of(command: Sequence[str], directory: Path) -> int | None:
         )
     try:
         async with asyncio.timeout(limits.JOLIE_SECONDS_MAX):
-            return await process.wait()
+            return await _code_unless_flooded(process, directory / "output")
     except TimeoutError:
         return None
     finally:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)  # whatever it left behind, too
         await process.wait()
+
+
+async def _code_unless_flooded(process: asyncio.subprocess.Process, output: Path) -> int | None:
+    """Java shrugs off the signal that tells of a full file, and would go on writing in vain until its time is up."""
+    while _size(output) < limits.JOLIE_OUTPUT_BYTES_MAX:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LOOK_SECONDS):
+                return await process.wait()
+    return None
 
 
 def found(*, insecure: bool) -> Jolie | None:
