@@ -6,6 +6,7 @@ The interpreter is the one from Maven Central. The services around it (console, 
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import tempfile
@@ -51,8 +52,10 @@ def distribution() -> Iterator[Path]:
             "dependency:copy-dependencies",
             f"-DoutputDirectory={home}/lib",
         ]
-        subprocess.run(get, check=True)
-        subprocess.run(["javac", "-cp", f"{home}/lib/*", "-d", home / "classes", HERE / "Streams.java"], check=True)
+        build = ["javac", "-cp", f"{home}/lib/*", "-d", home / "classes", HERE / "Streams.java"]
+        options = f"{os.environ.get('JAVA_TOOL_OPTIONS', '')} -XX:TieredStopAtLevel=1"  # as in `jolie/jolie`
+        for command in (get, build):
+            subprocess.run(command, check=True, env={**os.environ, "JAVA_TOOL_OPTIONS": options})
         (home / "packages").mkdir()
         shutil.copy(HERE / "streams.ol", home / "packages")
         shutil.copy(HERE / "jolie", home)
