@@ -24,6 +24,8 @@ ROOT = Path(__file__).parents[3]
 OUTLIVE = os.environ.get("OUTLIVE", str(ROOT / ".venv/bin/outlive"))
 ANY_PORTS = ("--port", "0", "--admin-port", "0", "--app-port", "0")
 POLL_SECONDS = 0.2
+START_POLL_SECONDS = 2.0
+"""Each question is a process, and takes most of a second from the copies that are starting."""
 
 
 class Replicated:
@@ -59,11 +61,11 @@ class Replicated:
         """SIGKILL the processes of a copy: its `--app`, its `--sidecar`, or both; they are started again."""
         await asyncio.to_thread(self._run, "kill", name, *what)
 
-    async def settled(self) -> None:
+    async def settled(self, pause: float = POLL_SECONDS) -> None:
         """Return once all copies serve, and have applied the same; raises TimeoutError."""
         async with asyncio.timeout(START_SECONDS):
             while not await asyncio.to_thread(self._is_settled):
-                await asyncio.sleep(POLL_SECONDS)
+                await asyncio.sleep(pause)
 
     async def dumps(self) -> Sequence[str]:
         """Return the tables of each copy as SQL, all of them at one place in the order; raises TimeoutError."""
@@ -83,7 +85,7 @@ class Replicated:
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=ROOT, env={**os.environ, **own}
             )
         try:
-            await self.settled()
+            await self.settled(START_POLL_SECONDS)
         except BaseException:
             await self._end()
             raise
