@@ -4,19 +4,16 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from playwright.async_api import BrowserContext, Page
+from playwright.async_api import Page
 
 AXE = Path(__file__).parents[3] / "page/node_modules/axe-core/axe.min.js"
 GRAVE = ("serious", "critical")
 
 
-async def prepare(context: BrowserContext) -> None:
-    """Have axe-core in all pages that are opened from now on."""
-    await context.add_init_script(path=AXE)
-
-
 async def grave_findings(page: Page) -> list[str]:
     """Return what axe calls serious or critical, a line for each element."""
+    if not await page.evaluate("'axe' in window"):  # half a megabyte, which most pages never need
+        await page.evaluate(AXE.read_text())
     found = await page.evaluate("axe.run()")
     return [
         f"{violation['id']} ({violation['impact']}): {' '.join(map(str, node['target']))}: {node['failureSummary']}"

@@ -9,7 +9,7 @@ from typing import Any
 
 from playwright.async_api import Browser, Page, expect
 
-from tests.e2e.browser.accessibility import grave_findings, prepare
+from tests.e2e.browser.accessibility import grave_findings
 from tests.e2e.browser.visitor import Visitor
 
 DESK: dict[str, Any] = {"viewport": {"width": 1280, "height": 800}, "reduced_motion": "reduce", "locale": "en-GB"}
@@ -86,10 +86,9 @@ class Walk:
 
 @asynccontextmanager
 async def page_on(browser: Browser, **device: Any) -> AsyncIterator[Page]:
-    """Have a page in a browser profile of its own, which axe-core can look at."""
+    """Have a page in a browser profile of its own."""
     context = await browser.new_context(**device)
     try:
-        await prepare(context)
         yield await context.new_page()
     finally:
         await context.close()
