@@ -37,6 +37,10 @@ BEFORE = Version(["python", "my app.py"], {"my app.py": "1", "b": "1", "c": "1"}
         (Version(BEFORE.command, BEFORE.files | {"b": "2"}), "b changed since the log here was last used"),
         (Version(BEFORE.command, BEFORE.files | {"a": "1"}), "a (new) changed since the log here was last used"),
         (Version(BEFORE.command, {"my app.py": "1"}), "b (gone), c (gone) changed since the log here was last used"),
+        (
+            Version(BEFORE.command, BEFORE.files | {"run.log": "1"}),
+            "run.log (new) changed since the log here was last used (keep logs outside the project)",
+        ),
     ],
 )
 def test_a_change_is_named(now: Version, change: str) -> None:

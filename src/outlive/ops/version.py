@@ -62,7 +62,8 @@ class Version(msgspec.Struct, frozen=True):
         changed = sorted(name for name in names if self.files.get(name) != other.files.get(name))
         more = f" and {len(changed) - NAMES_MAX} more" if len(changed) > NAMES_MAX else ""
         named = ", ".join(name + self._mark(name, other) for name in changed[:NAMES_MAX])
-        return f"{named}{more} changed since {since}"
+        only_logs = changed and all(name.endswith(".log") for name in changed)
+        return f"{named}{more} changed since {since}" + (" (keep logs outside the project)" if only_logs else "")
 
     def _mark(self, name: str, other: Version) -> str:
         return " (new)" if name not in self.files else " (gone)" if name not in other.files else ""
