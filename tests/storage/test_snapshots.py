@@ -50,6 +50,16 @@ def test_what_was_written_is_read_again_also_by_another_process(store: SnapshotS
         assert snapshot.manifest.facts == facts(7)
 
 
+def test_of_two_at_one_slot_the_later_is_the_newest_also_after_a_restart(tmp_path: Path) -> None:
+    """A new version that takes no write leaves its last snapshot beside that of the old one."""
+    for number in range(12):  # the order in a directory goes by a hash of the name
+        store = SnapshotStore(tmp_path / str(number), CLUSTER)
+        for version in ("old", "new"):
+            made(store, 7, b"%d" % number, version=version)
+        for again in (store, SnapshotStore(tmp_path / str(number), CLUSTER)):
+            assert [one.manifest.version for one in again.held] == ["new", "old"]
+
+
 def test_an_empty_service_has_a_snapshot_too(store: SnapshotStore) -> None:
     snapshot = made(store, 1, b"")
     snapshot.verify()

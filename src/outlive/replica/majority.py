@@ -499,9 +499,9 @@ class Majority:
 def forget_lost_answers(chosen: Index, voted: Iterable[bytes], directory: Path, noise: Iterable[str]) -> None:
     """Drop the answers to commands that a rescued replica lacks, for others take their places. Raises OSError.
 
-    It has those up to `chosen`, and then those with the ids in `voted`. Their answers stay. Without them a replay would
-    execute what had failed, and give its ids to other requests. A `contract` service is rebuilt if a failure goes: its
-    index would pass for proof that it has the command.
+    It has those up to `chosen`, and then those with the ids in `voted`. Their answers stay, as far as they were agreed.
+    Without them a replay would execute what had failed, and give its ids to other requests. A `contract` service is
+    rebuilt if a failure goes: its index would pass for proof that it has the command.
     """
     (directory / _REPORTS).unlink(missing_ok=True)  # they were promises to replicas that are gone
     (directory / LAST_CALL).unlink(missing_ok=True)

@@ -259,13 +259,13 @@ class Restorer:
     def _refuse(self, snapshot: Snapshot, doubt: Doubt) -> NoReturn:
         self._pass_over(snapshot)
         why = doubt.why
-        if snapshot.manifest.version != self.version and not doubt.by_chance:
+        if snapshot.manifest.version != self.version:
             if doubt.lacking:  # no failure of this version, which may have mended that
                 raise PassedOver(f"{OLD_VERSION_LACKS}: {doubt.why}")
             if any(one.manifest.version == self.version for one in self._before(snapshot)):
                 self.rolled_back = True
                 raise PassedOver(f"{ROLLED_BACK}: {doubt.why}")
-            why += f"; {MAY_BE_MENDED}"
+            why += "" if doubt.by_chance else f"; {MAY_BE_MENDED}"
         self._note_failure(snapshot, why)
         raise RestoreFailed(why)
 

@@ -5,7 +5,7 @@ was only thought lost would go on as a cluster of its own. So it is for an opera
 and has taken the survivor that is furthest. What can be done is done:
 
 - The epoch rises, so that a replica that turns out to be alive is refused, and refuses.
-- The line of who decided what goes to `audit.jsonl` first, then the epoch rises, then the membership changes, each
+- A line that says what is done goes to `audit.jsonl` first, then the epoch rises, then the membership changes, each
   durably. Cut short in between, the replica can neither talk to the old members nor decide alone: rescue it again.
 - Votes above the chosen prefix stay, for they may have been chosen: the survivor, being alone, chooses them anew. All
   but changes of membership, which would bring back the members that are lost, and of which nothing else depends: their
@@ -14,6 +14,8 @@ and has taken the survivor that is furthest. What can be done is done:
   Otherwise the next start would skip that entry, and answers would wait for ever for the voters that are lost.
 
 Damage is refused: with no peer left there is nothing to repair it with.
+
+This is the log's part. `ops/members_commands.py` then has a copy by requests forget the answers to what it lacks.
 """
 
 from __future__ import annotations

@@ -298,7 +298,7 @@ class SnapshotStore:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)  # it holds all of the state
         for draft in directory.glob(f"*{NEW}"):
             draft.unlink()
-        self._held = tuple(sorted(self._found(), key=lambda snapshot: snapshot.slot, reverse=True))
+        self._held = tuple(sorted(self._found(), key=lambda one: (one.slot, one.path.stat().st_mtime_ns), reverse=True))
 
     # --- what there is -----------------------------------------------------------------------------------------------
 
@@ -443,6 +443,9 @@ class SnapshotStore:
     def adopt(self, snapshot: Snapshot) -> None:
         """Give a durable file its place among the whole ones, and remove those no longer needed."""
         place = self._directory / snapshot.name(WHOLE)
+        if any(other.slot == snapshot.slot for other in self._held):
+            # After a restart, only the files' times tell which came later. The kernel's own clock is too coarse.
+            os.utime(snapshot.path, ns=(time.time_ns(),) * 2)
         snapshot.path = snapshot.path.rename(place)
         fsync_path(self._directory)
         with self._lock:
