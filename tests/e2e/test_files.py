@@ -183,11 +183,15 @@ def test_a_whole_project_runs_where_it_is(clusters: Clusters, project: Path) -> 
     )
 
 
-def test_a_typo_beside_fresh_drops_nothing(clusters: Clusters, project: Path) -> None:
+def test_a_typo_or_a_taken_port_beside_fresh_drops_nothing(clusters: Clusters, project: Path) -> None:
     cluster = clusters.start(COMMAND, "--files", "data", project=project)
     cluster.stop()
     mistyped = Cluster(COMMAND, cluster.directory, "--fresh", "--files", "dat", project=project)
     assert mistyped.process.wait(30) == 2
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = str(taken.getsockname()[1])
+        refused = Cluster(COMMAND, cluster.directory, "--fresh", "--files", "data", "--port", port, project=project)
+        assert refused.process.wait(30) == 5
     assert len([*cluster.data_dir.glob("r?/data/log")]) == 3
 
 

@@ -68,6 +68,8 @@ class Supervisor:
         for name in directory.replica_names():  # a service may have outlived the last run, and would hold its port
             processes_of(directory.replica(name) / "data").kill()
         files = files_directory(run)  # a typo is refused before `fresh` drops anything
+        if fresh:
+            ports.refuse_taken(run, range(1, run.replicas + 1))  # and so is a port that is taken
         cluster = directory.cluster(run.replicas, run.storage, run.consensus, fresh=fresh)
         directory.refuse_if_half_rescued(cluster)
         directory.refuse_if_left_behind(cluster)
