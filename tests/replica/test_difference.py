@@ -33,6 +33,7 @@ from outlive.replica.difference import (
 )
 from outlive.replica.drivers import DirectoryDriver
 from outlive.replica.place import Place
+from outlive.replica.stand_in import not_taken_back
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 
 
@@ -382,4 +383,13 @@ def test_a_long_place_is_shortened_in_the_middle(tmp_path: Path) -> None:
 def test_a_loss_is_named_before_what_was_added(tmp_path: Path) -> None:
     store = SnapshotStore(tmp_path, CLUSTER)
     given, back = made(store, 1, b'{"links": [1], "tags": []}'), made(store, 2, b'{"items": []}')
-    assert [place.where for place in gravest_differences(given, back, tmp_path, ())] == ["/links", "/tags"]
+    assert [place.where for place in gravest_differences(given, back, tmp_path, ())] == ["/links", "/tags", "/items"]
+
+
+def test_a_field_that_is_added_to_every_item_hides_no_other_change(tmp_path: Path) -> None:
+    store, count = SnapshotStore(tmp_path, CLUSTER), 2000
+    given = made(store, 1, json.dumps({"items": [{"name": "Zoë"}] + [{}] * count, "next": 7}).encode())
+    back = made(store, 2, json.dumps({"items": [{"name": "Zo"}] + [{"done": False}] * count, "next": 1}).encode())
+    first, *more = gravest_differences(given, back, tmp_path, ())
+    told = "changes /items/0/name; changes /next; adds /items/1/done, and at least 1999 more ("
+    assert told in not_taken_back(first, more=more).why

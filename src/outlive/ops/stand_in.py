@@ -99,7 +99,7 @@ async def _read_back(stand_in: StandIn, given: Snapshot, config: SidecarConfig, 
     lost = gravest_differences(given, back, stand_in.room(), config.snapshot.ignore)
     if not lost:
         return DrillReport("passed")
-    report = not_taken_back(lost[0], more=len(lost) - 1)
+    report = not_taken_back(lost[0], more=lost[1:])
     if given.manifest.version == config.version:
         return report
     if config.state == "contract" or (config.app.home is None and living_path(work.parents[2], given.service())):

@@ -51,7 +51,9 @@ _ID = re.compile(
 _TIME = re.compile(r"\d{4}-\d\d-\d\d([T ]\d\d:\d\d.*)?|\d\d:\d\d:\d\d.*", re.ASCII)
 _NUMBERED = re.compile(r"(?:(?<=/)|(?<=, row ))\d+(?=/|, column|, the order|, its answer)", re.ASCII)
 _ONE_SIDED = "which only one has"
-_WEIGHED_MAX = 1000
+_WEIGHED_MAX = 100_000
+_GRAVEST_FIRST = ("one", "", "other")
+"""Values of `only_in`: lost, changed, added."""
 _IN_BYTES = "in the "
 _UNITS = (1, 10**3, 10**6, 10**9)
 """In which the time since the epoch is told, of a second."""
@@ -124,9 +126,12 @@ def first_difference(one: Snapshot, other: Snapshot, room: Path, ignored: Sequen
 
 
 def gravest_differences(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> list[Difference]:
-    """Return the first places that `other` has lost, else the first that differ. What is added looks harmless."""
-    found = [*itertools.islice(_not_ignored(one, other, room, ignored), _WEIGHED_MAX)]
-    return [place for place in found if place.only_in == "one"] or found
+    """Return the places that `other` has lost, then those that it has changed, then those that it has added.
+
+    A migration that adds a field to every item would otherwise hide the one counter that it has reset.
+    """
+    found = itertools.islice(_not_ignored(one, other, room, ignored), _WEIGHED_MAX)
+    return sorted(found, key=lambda place: _GRAVEST_FIRST.index(place.only_in))
 
 
 def _not_ignored(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> Iterator[Difference]:

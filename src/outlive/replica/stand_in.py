@@ -56,6 +56,8 @@ from outlive.wire import decode_batch
 
 ALONE = ReplicaId(0)
 INCOMPLETE = f"{MISSING_STATE}, a read that changes state, or copies that had parted before"
+OTHERS_NAMED_MAX = 4
+"""So many further places are named that are unlike the first and each other."""
 REPLAYS_MAX = 8 + ONE_BY_ONE_MAX
 MEND = "mend the export or the restore; only if that place holds no state"
 NO_END = f"a second copy of the service fails other requests in each of {REPLAYS_MAX} replays"
@@ -494,10 +496,18 @@ def _worse(outcomes: Mapping[Index, Outcome], living: Mapping[Index, Outcome]) -
     return (_failed(outcomes) - _failed(living)) | refused
 
 
-def not_taken_back(lost: Difference, snapshot: str = "a snapshot", *, more: int = 0) -> DrillReport:
+def not_taken_back(lost: Difference, snapshot: str = "a snapshot", *, more: Sequence[Difference] = ()) -> DrillReport:
     """Return the report on a service that gives out another state than it was given, here and in `more` places."""
     flag = f"--snapshot-ignore {shlex.quote(lost.pattern)}"
-    what = {"one": f"loses {lost.where}", "other": f"adds {lost.where}"}.get(lost.only_in, f"changes {lost}")
-    what += f", and at least {more} more" if more else ""
+    kinds: dict[str, Difference] = {}
+    for place in (lost, *more):
+        kinds.setdefault(place.pattern, place)
+    named = [*kinds.values()][: 1 + OTHERS_NAMED_MAX]
+    what = "; ".join(map(_what_happens, named))
+    what += f", and at least {unnamed} more" if (unnamed := 1 + len(more) - len(named)) else ""
     what += "; it is compared byte by byte, so its order must not vary" if lost.is_in_bytes else ""
     return DrillReport("failed", f"a start from {snapshot} {what} ({MEND}, add {flag})", lost)
+
+
+def _what_happens(place: Difference) -> str:
+    return {"one": f"loses {place.where}", "other": f"adds {place.where}"}.get(place.only_in, f"changes {place}")
