@@ -20,6 +20,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from outlive import limits
 from outlive.durable import remove_tree
 from outlive.errors import OutliveError
 from outlive.replica.difference import Difference
@@ -99,10 +100,13 @@ async def check_migration(stand_in: StandIn, given: Snapshot, back: Snapshot, re
     """Return "parted" unless a second start from `given` also comes to `back`; else the `report` on the first."""
     await asyncio.sleep(CLOCK_STEP_SECONDS)
     try:
-        await asyncio.to_thread(stand_in.find_nothing)
-        place = stand_in.between(back, (await stand_in.carry_on(given)).state)
+        async with asyncio.timeout(limits.SERVICE_START_SECONDS_MAX):  # the copy serves nobody meanwhile
+            await asyncio.to_thread(stand_in.find_nothing)
+            second = await stand_in.carry_on(given)
+        place = stand_in.between(back, second.state)
     except (OutliveError, OSError) as error:
-        return msgspec.structs.replace(report, why=f"{report.why}; it is unknown if all copies do the same: {error}")
+        why = str(error) or f"a second copy did not come up within {limits.SERVICE_START_SECONDS_MAX:g} s"
+        return msgspec.structs.replace(report, why=f"{report.why}; it is unknown if all copies do the same: {why}")
     return DrillReport("parted", MIGRATES_BY_CHANCE % (place.where, shlex.quote(place.pattern))) if place else report
 
 

@@ -133,6 +133,8 @@ class Restorer:
         """From `go_back` until `note_ready`."""
         self._all_failed = False
         """Every snapshot here was given up in this start, so an earlier one is no way out."""
+        self._by_chance: dict[bytes, Doubt] = {}
+        """Snapshots that this version migrates by chance. They get no second check, which might pass by luck."""
         self._restores: Counter[bytes] = Counter()
         """How often each snapshot was put into a service since `reset_counts`."""
 
@@ -243,7 +245,7 @@ class Restorer:
         any other doubt                                            a `failure`
         """
         taken_by = snapshot.manifest.version
-        doubt = None if self._read_back is None else await self._read_back(snapshot)
+        doubt = await self._doubt_about(snapshot)
         if doubt is not None:
             _refuse_if_put_aside(snapshot)
             if doubt.certain or self._can_start_before(snapshot, lacking=doubt.lacking):
@@ -255,6 +257,14 @@ class Restorer:
         self._all_failed = False
         if snapshot.slot >= self._failed_at:
             self._failure = ""
+
+    async def _doubt_about(self, snapshot: Snapshot) -> Doubt | None:
+        if self._read_back is None:
+            return None
+        doubt = self._by_chance.get(snapshot.hash) or await self._read_back(snapshot)
+        if doubt is not None and doubt.by_chance:
+            self._by_chance[snapshot.hash] = doubt
+        return doubt
 
     def _refuse(self, snapshot: Snapshot, doubt: Doubt) -> NoReturn:
         self._pass_over(snapshot)
