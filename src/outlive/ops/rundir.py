@@ -326,8 +326,9 @@ class RunDirectory:
         known = (one.misread(by, ignored).found for by in takers or [cluster.versions[0].digest] for one in replicas)
         if found := next(filter(None, known), None):
             mend = (
-                "first mend only the export or the restore of that version, run it with --keep-log, and write once (if"
-                " writes are refused, drop the dead letter before); it gets back what the log still holds"
+                "first mend only the export or the restore of that version (keep any migration in it), run it with"
+                " --keep-log, and write once (if writes are refused, drop the dead letter before); it gets back what"
+                " the log still holds; if that read only goes by a clock, run the last version once with that flag"
                 f"{self._how_to_undo()}"
             )
             if found.version != cluster.versions[0].digest:

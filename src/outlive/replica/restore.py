@@ -54,7 +54,10 @@ MAY_BE_MENDED = (
     "another version took that snapshot, so an earlier start is tried: if this one has mended the export, and the log"
     " is still whole, all is well once its first drill has passed"
 )
-TWO_VERSIONS_BACK = "the last version's snapshots have failed, and this one is of a version before that"
+TWO_VERSIONS_BACK = (
+    "the last version's snapshots have failed, and this one is of a version before that: if the last version migrated"
+    " the state and this one does not, old and new data are mixed now"
+)
 
 
 class Doubt(NamedTuple):
