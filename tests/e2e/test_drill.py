@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import json
 import re
+import signal
 import sqlite3
 import subprocess
 import sys
@@ -236,6 +237,8 @@ def test_no_plain_drop_or_stop_ends_the_last_copies_that_hold_what_the_export_fo
     )
     assert "don't stop them" in status.stdout
     assert (stop.returncode, "a stop would lose it" in stop.stderr) == (2, True)
+    noted.cluster.process.send_signal(signal.SIGINT)
+    eventually(lambda: "then press Ctrl-C again" in noted.cluster.log(), 10, "the first Ctrl-C only warns")
     assert [one["restarts"] for one in statuses(noted.cluster)[1:]] == [0, 0]
     subprocess.run((*drop, "--force"), check=True, timeout=30)
     noted.cluster.wait_ready()

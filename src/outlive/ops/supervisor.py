@@ -38,12 +38,17 @@ from outlive.ops.ports import HOST, PortPlan, ReplicaPorts
 from outlive.ops.project import Project
 from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo
 from outlive.ops.version import Version, keep_file_times, replace_project, where_parted
-from outlive.ops.view import Display
+from outlive.ops.view import Display, snapshots_may_lack_state
 from outlive.ops.waiting import Waiting
+from outlive.replica.letters import LACKS_STATE_PAGE
 from outlive.replica.processes import processes_of
 from outlive.strict_toml import dump
 
 NOT_TAKEN = "the replicas go on with the files they have; see `outlive exec`, or add --fresh to begin with yours"
+STOP_LOSES_STATE = (
+    "not stopping: the copies may hold state that no snapshot has, and a stop would lose it; read"
+    f" {LACKS_STATE_PAGE}, then press Ctrl-C again"
+)
 
 
 class Supervisor:
@@ -109,6 +114,7 @@ class Supervisor:
         self._clients: Waiting
         self._stop = asyncio.Event()
         self._stop_now = asyncio.Event()
+        self._warned_of_stop = False
 
     def _admit(self, cluster: ClusterInfo, version: Version, *, keep_log: bool) -> ClusterInfo:
         """Return the cluster with this version on record, and tell the user which data it goes on with."""
@@ -172,8 +178,8 @@ class Supervisor:
         self._clients = Waiting(f"{HOST}:{self._front}", self._shared_port, http=self._run.protocol == "http")
         try:
             await server.listen(self.info.admin_url.removeprefix("http://"))
-            for number in (signal.SIGINT, signal.SIGTERM):
-                asyncio.get_running_loop().add_signal_handler(number, self.stop)
+            asyncio.get_running_loop().add_signal_handler(signal.SIGINT, self._on_ctrl_c)
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, self.stop)
             if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # as under nohup
                 # Not `stop`: a terminal that closes may send it twice, and the second would cut the drain short.
                 asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self._stop.set)
@@ -196,6 +202,14 @@ class Supervisor:
     def stop(self) -> None:
         """Drain; when draining already, kill what is left."""
         (self._stop_now if self._stop.is_set() else self._stop).set()
+
+    def _on_ctrl_c(self) -> None:
+        """Warn once if a stop would lose state. SIGTERM can't wait for an answer: a kill would follow it."""
+        if self._warned_of_stop or self._stop.is_set() or not snapshots_may_lack_state(self.rows()):
+            self.stop()
+        else:
+            self._warned_of_stop = True
+            self._display.note(STOP_LOSES_STATE)
 
     def rows(self) -> list[dict[str, Any]]:
         """What is known of each replica: its sidecar's own status, corrected by what the supervisor knows better."""
