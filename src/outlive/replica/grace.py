@@ -14,13 +14,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
-import structlog
 
 from outlive import limits
-from outlive.durable import replace_file
 from outlive.replica.apply import Mark
-
-log = structlog.get_logger(room="replica")
+from outlive.replica.memos import read_memo, write_memo
 
 FILE_NAME = "grace.json"
 
@@ -42,11 +39,8 @@ class Grace:
         self._file = file
         self._export = export
         self._commands = commands
-        try:
-            kept = msgspec.json.decode(file.read_bytes(), type=_Period)
-            self._period = kept if kept.export == export else None
-        except (OSError, msgspec.MsgspecError):  # then it begins anew, which costs only room
-            self._period = None
+        kept = read_memo(file, _Period)  # without it the period begins anew, which costs only room
+        self._period = kept if kept and kept.export == export else None
 
     def lasts(self) -> bool:
         """Say whether the period is still to come, or under way."""
@@ -70,7 +64,4 @@ class Grace:
 
     def _keep(self, period: _Period) -> None:
         self._period = period
-        try:
-            replace_file(self._file, msgspec.json.encode(period))
-        except OSError as error:
-            log.warning("can't be kept", file=str(self._file), why=error.strerror)
+        write_memo(self._file, period)

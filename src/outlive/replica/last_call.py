@@ -20,11 +20,9 @@ from __future__ import annotations
 from pathlib import Path
 
 import msgspec
-import structlog
 
+from outlive.replica.memos import read_memo, write_memo
 from outlive.types import Index
-
-log = structlog.get_logger(room="replica")
 
 FILE_NAME = "last-call"
 
@@ -42,15 +40,9 @@ class LastCall:
     def __init__(self, directory: Path, *, is_kept: bool) -> None:
         self.is_kept = is_kept
         self._file = directory / FILE_NAME
-        try:
-            self.call = msgspec.json.decode(self._file.read_bytes(), type=SentCommand)
-        except (FileNotFoundError, msgspec.MsgspecError):  # a kill may leave it empty
-            self.call = SentCommand()
+        self.call = read_memo(self._file, SentCommand) or SentCommand()
 
     def write(self, call: SentCommand) -> None:
         """Have the next sidecar find this call."""
         self.call = call
-        try:
-            self._file.write_bytes(msgspec.json.encode(call))
-        except OSError as error:  # a full disk is no reason to hold the command back
-            log.warning("can't be kept", file=str(self._file), why=error.strerror)
+        write_memo(self._file, call, fsync=False)

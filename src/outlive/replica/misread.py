@@ -11,13 +11,11 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
-import structlog
 
 from outlive.durable import replace_file
 from outlive.replica.difference import Difference
+from outlive.replica.memos import read_memo, write_memo
 from outlive.replica.samples import ANSWER, KEY_ORDER
-
-log = structlog.get_logger(room="replica")
 
 FILE_NAME = "misread.json"
 VERSIONS_MAX = 16
@@ -52,10 +50,7 @@ class KeptMisread:
         """Keep one that was found here or at a peer, if it counts. Another version's snapshot may be migrated."""
         if misread.version == self._version and self.found is None and self._counts(misread):
             self._by_version[misread.version] = misread
-            try:
-                replace_file(self._file, msgspec.json.encode([*self._by_version.values()][-VERSIONS_MAX:]))
-            except OSError as error:
-                log.warning("can't be kept", file=str(self._file), why=error.strerror)
+            write_memo(self._file, [*self._by_version.values()][-VERSIONS_MAX:])
 
     def _counts(self, misread: Misread) -> bool:
         """A missing answer may be a killed service."""
@@ -70,10 +65,4 @@ def merge(files: Sequence[Path]) -> None:
 
 
 def _read(file: Path) -> list[Misread]:
-    try:
-        return msgspec.json.decode(file.read_bytes(), type=list[Misread])
-    except FileNotFoundError:
-        return []
-    except (OSError, msgspec.MsgspecError) as error:
-        log.warning("can't be read", file=str(file), why=str(error))  # peers have it too
-        return []
+    return read_memo(file, list[Misread]) or []  # if it is damaged, peers have it too

@@ -10,15 +10,10 @@ Nor does the ledger tell which failures this copy has seen itself. Another file 
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from pathlib import Path
 
-import structlog
-
-from outlive.durable import replace_file
+from outlive.replica.memos import remove_memo, write_memo
 from outlive.types import Index
-
-log = structlog.get_logger(room="replica")
 
 FILE_NAME = "recalled"
 _FAILED = "failed"
@@ -36,25 +31,15 @@ class Recalled:
     def note_failure(self, index: Index) -> None:
         """Remember `failed`. There is no fsync: a command that is forgotten is only sent again."""
         self.failed = index
-        _write(self._file.with_name(_FAILED), index, Path.write_bytes)
+        write_memo(self._file.with_name(_FAILED), index, fsync=False)
 
     def keep(self) -> None:
         """Have the next life start from the same index. Call it before the ledger grows."""
-        _write(self._file, self.until, replace_file)
+        write_memo(self._file, self.until)
 
     def release(self) -> None:
         """Let the ledger speak again: the service is known to hold nothing that is set aside."""
-        try:
-            self._file.unlink(missing_ok=True)
-        except OSError as error:  # a file that stays costs a rebuild at worst
-            log.warning("can't be removed", file=str(self._file), why=error.strerror)
-
-
-def _write(file: Path, index: Index, write: Callable[[Path, bytes], object]) -> None:
-    try:
-        write(file, b"%d" % index)
-    except OSError as error:  # a full disk is no reason not to start, or to stop
-        log.warning("can't be kept", file=str(file), why=error.strerror)
+        remove_memo(self._file)  # a file that stays costs a rebuild at worst
 
 
 def _read(file: Path, if_missing: Index) -> Index:

@@ -30,10 +30,10 @@ import msgspec
 import structlog
 
 from outlive import limits
-from outlive.durable import replace_file
 from outlive.replica.answers import TRY_LATER
 from outlive.replica.letters import MISSING_STATE
 from outlive.replica.majority import Majority, Trouble
+from outlive.replica.memos import read_memo, remove_memo, write_memo
 from outlive.replica.restore import Restorer
 from outlive.types import Index
 
@@ -147,12 +147,7 @@ class Recheck:
 
     def _reopen(self) -> None:
         """Take up the last sidecar's case. Another version of the service can't tell what that one would answer."""
-        try:
-            case = msgspec.msgpack.decode(self._file.read_bytes(), type=_Case)
-        except FileNotFoundError:
-            return
-        except (OSError, msgspec.MsgspecError) as error:
-            log.warning("can't be read", file=str(self._file), why=str(error))
+        if (case := read_memo(self._file, _Case)) is None:
             return
         case.step, case.may_have_passed = "early", case.trouble.transient
         if case.version == self._restorer.version:
@@ -170,14 +165,11 @@ class Recheck:
     def _keep(self, case: _Case | None) -> None:
         """Have this be the open case, also for the next sidecar."""
         self._case = case
-        try:
-            if case is None:
-                self._file.unlink(missing_ok=True)
-            else:
-                self._last_opened_at = case.trouble.at
-                replace_file(self._file, msgspec.msgpack.encode(case))
-        except OSError as error:  # a full disk is no reason to give the case up
-            log.warning("can't be kept", file=str(self._file), why=error.strerror)
+        if case is None:
+            remove_memo(self._file)
+        else:
+            self._last_opened_at = case.trouble.at
+            write_memo(self._file, case)
 
     def _newest_may_help(self, case: _Case, trouble: Trouble) -> bool:
         """It can't if it is the early one, or would only skip the command."""
