@@ -239,6 +239,41 @@ def test_an_uploaded_database_runs_no_code_of_its_own(pair: Pair) -> None:
     assert str(pair.of_directories()[-1]) == "upload.db, table QQQQ, row 1, column a"
 
 
+@pytest.mark.parametrize(
+    "made_by", ["CREATE INDEX i ON t (json(a || '{'))", "CREATE INDEX i ON t (a) WHERE json(a || '{')"]
+)
+def test_no_index_of_an_uploaded_database_is_computed(pair: Pair, made_by: str) -> None:
+    for number, place in enumerate(pair.places):
+        with closing(sqlite3.connect(place / "upload.db")) as database:
+            database.executescript("CREATE TABLE t (a); CREATE INDEX i ON t (a); PRAGMA writable_schema = ON")
+            database.executemany("INSERT INTO t VALUES (?)", [(1,)] * number)  # only a row would have it fail
+            database.execute("UPDATE sqlite_master SET sql = ? WHERE name = 'i'", (made_by,))
+            database.commit()
+    assert [found.at for found in pair.of_directories()] == ["the number of its rows"]
+
+
+def test_a_damaged_index_is_a_difference(pair: Pair) -> None:
+    """It hides a row from the service. A deploy took the copies for equal, and handed this one's state to all."""
+    for place in pair.places:
+        with closing(sqlite3.connect(place / "app.db")) as database:
+            database.executescript("CREATE TABLE users (name UNIQUE, paid); INSERT INTO users VALUES ('alice', 1)")
+    file = pair.places[0] / "app.db"
+    file.write_bytes(b"alicd".join(file.read_bytes().rsplit(b"alice", 1)))
+    (found,) = pair.of_directories()
+    assert (found.where, found.cause) == ("app.db, table users", "a damaged file")
+
+
+def test_a_collation_of_the_service_is_no_damage(pair: Pair) -> None:
+    for number, place in enumerate(pair.places):
+        with closing(sqlite3.connect(place / "app.db")) as database:
+            database.create_collation("own", lambda one, other: (one > other) - (one < other))
+            database.execute(f"PRAGMA page_size = {1024 << number}")
+            database.executescript(
+                "CREATE TABLE users (name COLLATE own UNIQUE, paid); INSERT INTO users VALUES (1, 1)"
+            )
+    assert not pair.of_directories()
+
+
 def test_a_database_whose_names_are_no_text_is_compared_by_its_bytes(pair: Pair) -> None:
     uploaded(pair, "CREATE TABLE QQQQ (a)", differing=True)
     for file in (place / "upload.db" for place in pair.places):

@@ -36,12 +36,17 @@ from outlive.storage.snapshots import Snapshot
 
 WHOLE = "the state"
 ORDER = "the order of its items"
-CHANCE, CLOCK, IDS = "chance", "the clock", "random ids"
+CHANCE, CLOCK, IDS, DAMAGE = "chance", "the clock", "random ids", "a damaged file"
 
 _SQLITE = b"SQLite format 3\0"
 _JOURNAL_MAGIC = bytes.fromhex("d9d505f920a163d7")
 _STORED_COLUMNS = "SELECT name FROM pragma_table_xinfo(?) WHERE hidden != 2"
 """A virtual column is computed from the others, which may take any time."""
+_COMPUTED_PARTS = """
+    SELECT 1 FROM pragma_table_xinfo(:table) WHERE hidden = 2 UNION ALL
+    SELECT 1 FROM pragma_index_list(:table) AS one, pragma_index_xinfo(one.name) WHERE partial OR cid = -2
+"""
+"""Virtual columns, and indexes with a condition or on an expression. An integrity check would compute them all."""
 _SCHEMA = "SELECT type, name, sql FROM sqlite_master UNION SELECT 'pragma', 'user_version', * FROM pragma_user_version"
 _BESIDE_SQLITE = ("-wal", "-shm", "-journal")
 """Files that belong to the database of the same name, which is read together with them."""
@@ -235,9 +240,23 @@ def _of_databases(name: str, one: Path, other: Path) -> Iterator[Difference]:
                 if made_by and made_by.upper().startswith(b"CREATE VIRTUAL"):
                     continue
                 title = table.decode()
-                yield from _of_rows(f"{name or WHOLE}, table {title}", _rows(first, title), _rows(second, title))
+                where = f"{name or WHOLE}, table {title}"
+                yield from _of_rows(where, _rows(first, title), _rows(second, title))
+                if _damage(first, title) != _damage(second, title):
+                    yield Difference(where, "which fails SQLite's integrity check at a copy", DAMAGE)
     except (sqlite3.Error, UnicodeDecodeError):
         yield from _of_bytes(name, one, other)
+
+
+def _damage(database: sqlite3.Connection, table: str) -> object:
+    """Return the first thing that SQLite finds wrong with a table. A damaged index hides rows that a scan finds."""
+    try:
+        if database.execute(_COMPUTED_PARTS, {"table": table}).fetchone():
+            return None
+        database.execute("PRAGMA ignore_check_constraints = ON")
+        return database.execute(f"PRAGMA integrity_check({_quoted(table)})").fetchone()
+    except sqlite3.Error as error:  # also for a collation that only the service has; then it is the same at both
+        return str(error)
 
 
 def _rows(database: sqlite3.Connection, table: str) -> sqlite3.Cursor:

@@ -36,7 +36,7 @@ from outlive.ordering import Delivered, OrderingStatus
 from outlive.replica.answers import AnswerDigest, is_lasting_refusal, makes_good, without_fields
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applied, Applier
 from outlive.replica.broken_off import is_broken_off, service_status
-from outlive.replica.difference import Difference, first_difference
+from outlive.replica.difference import DAMAGE, Difference, first_difference
 from outlive.replica.drivers import StateDriver
 from outlive.replica.letters import MISSING_STATE, request_line
 from outlive.replica.majority import Majority
@@ -408,7 +408,8 @@ async def _compared(
     if not by_chance and (wrong := misread or await wrong_write()):
         report = not_taken_back(wrong)  # a living copy gave that answer, so it is the stand-in that lacks state
         return msgspec.structs.replace(report, why=f"{report.why}; the states differ too, in {parted}")
-    return DrillReport("parted", difference=by_chance or msgspec.structs.replace(parted, cause=INCOMPLETE))
+    cause = DAMAGE if parted.cause == DAMAGE else INCOMPLETE
+    return DrillReport("parted", difference=by_chance or msgspec.structs.replace(parted, cause=cause))
 
 
 def _excuse(replay: Replay, living: Mapping[Index, Outcome], start: Index, end: Index) -> str:
