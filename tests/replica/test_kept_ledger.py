@@ -88,7 +88,7 @@ def test_a_change_that_was_cut_short_is_not_taken(file: Path, monkeypatch: pytes
     whole = file.read_bytes()
     file.write_bytes(whole[:-1])  # by a kill
     assert (held(opened(file)), opened(file).forgotten_until) == ((1, digests(1, 2)), None)
-    monkeypatch.setattr(kept_ledger, "boot_id", lambda: "x" * 36)  # by a power cut
+    monkeypatch.setattr(kept_ledger, "cache_id", lambda directory: "x" * 36)  # by a power cut
     for length in range(len(whole)):
         file.write_bytes(whole[:length] + bytes(len(whole) - length))
         first, told = held(opened(file))
@@ -118,7 +118,7 @@ def test_damage_after_a_clean_stop_does_not_pass_for_a_kill(file: Path) -> None:
 def test_a_failure_is_on_the_disk_before_anybody_is_told(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """No replay gives it again. The request would succeed then, and take the place of a write that was answered."""
     power = Power()
-    for name in ("boot_id", "fsync_path", "replace_file"):
+    for name in ("cache_id", "fsync_path", "replace_file"):
         monkeypatch.setattr(kept_ledger, name, getattr(power, name))
     ledger = opened(file, first_life=True)
     for index, digest in enumerate((digests(1), SAID_503, digests(3)), 1):
@@ -153,7 +153,7 @@ def test_after_a_power_cut_answers_may_be_missing(file: Path, monkeypatch: pytes
     ledger = opened(file, first_life=True)
     ledger.put(1, digests(1))
     ledger.keep(1)
-    monkeypatch.setattr(kept_ledger, "boot_id", lambda: "x" * 36)
+    monkeypatch.setattr(kept_ledger, "cache_id", lambda directory: "x" * 36)
     after = opened(file)
     assert (held(after), after.forgotten_until) == ((1, digests(1)), None)
     after.bound_forgotten(7)
@@ -165,11 +165,11 @@ def test_after_a_clean_end_the_machine_may_be_restarted(file: Path, monkeypatch:
     ledger = opened(file, first_life=True)
     ledger.put(1, digests(1))
     ledger.settle(1)
-    monkeypatch.setattr(kept_ledger, "boot_id", lambda: "x" * 36)
+    monkeypatch.setattr(kept_ledger, "cache_id", lambda directory: "x" * 36)
     after = opened(file)
     assert (held(after), after.forgotten_until) == ((1, digests(1)), 0)
     after.keep(1)
-    monkeypatch.setattr(kept_ledger, "boot_id", lambda: "y" * 36)
+    monkeypatch.setattr(kept_ledger, "cache_id", lambda directory: "y" * 36)
     assert opened(file).forgotten_until is None
 
 

@@ -14,6 +14,7 @@ from tests.storage.spoiling import IDENTITY, files_no_larger_than
 from outlive.errors import IdentityRefused, StorageBroken
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME, STORE_NAME, Mode, claim, claimed_mode, identity_tag
+from outlive.storage.page_cache import cache_id
 from outlive.types import ReplicaId
 
 
@@ -129,16 +130,14 @@ def test_a_directory_that_was_never_claimed_has_no_mode(tmp_path: Path, place: s
 
 
 class TestAsync:
-    BOOT = Path("/proc/sys/kernel/random/boot_id").read_text().strip().encode()
-
     def test_a_process_that_died_left_its_commits_with_the_kernel(self, tmp_path: Path) -> None:
         initialised(tmp_path, Mode.ASYNC)
-        assert self.BOOT in (tmp_path / MARKER_NAME).read_bytes()
+        assert cache_id(tmp_path).encode() in (tmp_path / MARKER_NAME).read_bytes()
         claim(tmp_path, IDENTITY, Mode.ASYNC).close()
 
     def test_a_machine_that_went_down_did_not(self, tmp_path: Path) -> None:
         marker = initialised(tmp_path, Mode.ASYNC) / MARKER_NAME
-        marker.write_bytes(marker.read_bytes().replace(self.BOOT, b"another-boot"))
+        marker.write_bytes(marker.read_bytes().replace(cache_id(tmp_path).encode(), b"another-boot"))
         with pytest.raises(IdentityRefused, match=r"went down before all votes were on disk .* rejoin as a new member"):
             claim(tmp_path, IDENTITY, Mode.ASYNC)
 
@@ -147,12 +146,12 @@ class TestAsync:
         owner = claim(tmp_path, IDENTITY, Mode.ASYNC)
         owner.settle()
         owner.close()
-        assert self.BOOT not in (tmp_path / MARKER_NAME).read_bytes()
+        assert cache_id(tmp_path).encode() not in (tmp_path / MARKER_NAME).read_bytes()
         claim(tmp_path, IDENTITY, Mode.ASYNC).close()
 
     def test_a_claim_that_never_confirmed_wrote_nothing(self, tmp_path: Path) -> None:
         claim(tmp_path, IDENTITY, Mode.ASYNC).close()
-        assert self.BOOT not in (tmp_path / MARKER_NAME).read_bytes()
+        assert cache_id(tmp_path).encode() not in (tmp_path / MARKER_NAME).read_bytes()
 
 
 class TestNames:

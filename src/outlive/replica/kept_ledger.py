@@ -8,7 +8,7 @@ disk has it about a second later. After a power cut the last changes may be miss
 have been more. Only a server error waits for the disk, and in state `contract` a 4xx. A replay may not give it again:
 the request would succeed then, and could take the place of a write that was answered later.
 
-    file      kind of digests, boot id of the kernel, `forgotten_until`, changes
+    file      kind of digests, id of the page cache, `forgotten_until`, changes
     change    CRC-32 of the rest, index up to which all is agreed, first index, number of digests, digests
 """
 
@@ -26,7 +26,7 @@ from outlive.durable import fsync_path, replace_file
 from outlive.errors import StorageBroken
 from outlive.replica.answers import DIGEST_BYTES, Ledger, any_server_error, without_fields
 from outlive.replica.other_log import refuse_if_outvoted
-from outlive.storage.identity import boot_id
+from outlive.storage.page_cache import cache_id
 from outlive.types import Index
 
 log = structlog.get_logger(room="replica")
@@ -35,7 +35,7 @@ _HEAD = struct.Struct(">16s36sQ")
 _CRC = struct.Struct(">I")
 _CHANGE = struct.Struct(">QQI")
 _SETTLED = bytes(36)
-"""In place of the boot id: all has reached the disk."""
+"""In place of the id of the page cache: all has reached the disk."""
 _NOT_KNOWN = (1 << 64) - 1
 _OUTDATED, _OUTVOTED = ".outdated", ".outvoted"
 
@@ -60,7 +60,7 @@ class KeptLedger(Ledger):
         self.outvoted = path.with_suffix(_OUTVOTED)
         """The marker that says that these are answers to another log than most replicas have."""
         self.kind = kind
-        self._boot = boot_id().encode()
+        self._cache = cache_id(path.parent).encode()
         self._changed: Index | None = None
         """The file tells something else from here on; None if it tells all."""
         self._anew = True
@@ -102,7 +102,7 @@ class KeptLedger(Ledger):
             return
         try:
             if self._anew:
-                replace_file(self._path, self._head(self._boot) + self._change(agreed, self.first), 0o600)
+                replace_file(self._path, self._head(self._cache) + self._change(agreed, self.first), 0o600)
             else:
                 _append(self._path, self._change(agreed, self._changed or self.first))
                 if self.urgent:
@@ -166,8 +166,8 @@ class KeptLedger(Ledger):
 
     # --- the file ----------------------------------------------------------------------------------------------------
 
-    def _head(self, boot: bytes) -> bytes:
-        return _HEAD.pack(self.kind, boot, _NOT_KNOWN if self.forgotten_until is None else self.forgotten_until)
+    def _head(self, cache: bytes) -> bytes:
+        return _HEAD.pack(self.kind, cache, _NOT_KNOWN if self.forgotten_until is None else self.forgotten_until)
 
     def _change(self, agreed: Index, first: Index) -> bytes:
         digests = self.run(first, self.last)
@@ -184,8 +184,8 @@ class KeptLedger(Ledger):
             return
         if len(data) < _HEAD.size:
             return
-        kind, boot, forgotten = _HEAD.unpack_from(data)
-        is_whole = is_current and boot in (_SETTLED, self._boot)
+        kind, cache, forgotten = _HEAD.unpack_from(data)
+        is_whole = is_current and cache in (_SETTLED, self._cache)
         if is_whole and forgotten != _NOT_KNOWN:
             self.forgotten_until = forgotten
         place = _HEAD.size
@@ -195,7 +195,7 @@ class KeptLedger(Ledger):
             end = place + _CRC.size + _CHANGE.size + count * DIGEST_BYTES
             if crc32(data[place + _CRC.size : end]) != crc:
                 # A power cut zeroes it. A kill cuts it short, but not once it is settled.
-                if is_whole and any(data[place:]) and (boot == _SETTLED or end <= len(data)):
+                if is_whole and any(data[place:]) and (cache == _SETTLED or end <= len(data)):
                     raise StorageBroken(
                         f"damaged at byte {place} - {self._path}", "let this replica rejoin as a new member"
                     )

@@ -22,7 +22,7 @@ class Power:
     def __init__(self) -> None:
         self._cuts = 0
 
-    def boot_id(self) -> str:
+    def cache_id(self, directory: Path) -> str:
         """Return what is another one after each power cut."""
         return f"{self._cuts:036d}"
 

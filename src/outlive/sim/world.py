@@ -136,7 +136,7 @@ class World:
         """Begin: bounds are this world's, and so is what is logged."""
         self._lasting.enter_context(altered(limits, self._swarm.limits))
         power = self.nemesis.power
-        kernel = {name: getattr(power, name) for name in ("boot_id", "fsync_path", "replace_file")}
+        kernel = {name: getattr(power, name) for name in ("cache_id", "fsync_path", "replace_file")}
         self._lasting.enter_context(altered(kept_ledger, kernel))
         self._lasting.enter_context(self.transcript.overhearing())
         return self

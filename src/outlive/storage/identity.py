@@ -14,8 +14,8 @@ one. So the directory bears a marker beside the store:
 The marker also names the store, by a random id, and counts its starts, so that peers can tell one that was replaced by
 an older copy of itself. A later epoch than asked for is the work of a rescue (see `rescue`), and holds.
 
-In mode `async`, commits may be in the kernel's memory alone. While that may be so the marker bears the kernel's boot
-id; a start under another one, after the machine went down in between, is refused.
+In mode `async`, commits may be in the kernel's memory alone. While that may be so the marker bears the id of the page
+cache. A start under another one is refused: the machine or its file system went down in between.
 
 A memory-mode directory is initialised at its first claim and refuses every later one: what voted in it is forgotten.
 That a whole cluster may be started anew is for its operator to say, with a new directory.
@@ -39,6 +39,7 @@ from outlive.durable import fsync_path, replace_file
 from outlive.errors import IdentityRefused, StorageBroken
 from outlive.storage import Identity
 from outlive.storage.environment import DATA_NAME
+from outlive.storage.page_cache import cache_id
 from outlive.types import ReplicaId
 
 MARKER_NAME = "identity.json"
@@ -49,7 +50,6 @@ _REJOIN = (
     "this replica must rejoin as a new member (`outlive members replace`);"
     " never start it with an older copy of its data"
 )
-_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 
 class Mode(enum.StrEnum):
@@ -76,7 +76,7 @@ class _Marker(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """How often the directory was claimed."""
     initialised: bool
     boot: str
-    """The kernel's boot id while commits may not have reached the disk, else empty."""
+    """The `cache_id` while commits may not have reached the disk, else empty."""
 
 
 class _Format(msgspec.Struct):
@@ -128,7 +128,7 @@ class Claim:
 
     def confirm(self) -> None:
         """Record that the store exists: from now on an empty one is a loss. Commits may follow."""
-        boot = boot_id() if self._marker.mode is Mode.ASYNC else ""
+        boot = cache_id(self.directory) if self._marker.mode is Mode.ASYNC else ""
         if self.fresh or boot:
             self._update(initialised=True, boot=boot)
 
@@ -240,8 +240,9 @@ def _check_marker(directory: Path, marker: _Marker, identity: Identity, mode: Mo
         raise IdentityRefused(f"{directory}: memory-mode replica voted here and forgot its votes", _REJOIN)
     if marker.initialised and not has_store:
         raise IdentityRefused(f"{directory}: identity marker present, store empty", _REJOIN)
-    if marker.boot and marker.boot != boot_id():
-        raise IdentityRefused(f"{directory}: the machine went down before all votes were on disk (async)", _REJOIN)
+    if marker.boot and marker.boot != cache_id(directory):
+        what = f"{directory}: the machine or its file system went down before all votes were on disk (async)"
+        raise IdentityRefused(what, _REJOIN)
 
 
 def _owner(marker: _Marker) -> Identity:
@@ -250,11 +251,6 @@ def _owner(marker: _Marker) -> Identity:
 
 def _name(identity: Identity) -> str:
     return f"replica {identity.replica} of cluster {identity.cluster!r}, epoch {identity.epoch}"
-
-
-def boot_id() -> str:
-    """Return what names the run of the kernel: another one after each start of the machine."""
-    return _BOOT_ID.read_text().strip()
 
 
 def _read_marker(directory: Path) -> _Marker | None:

@@ -4,7 +4,7 @@ One write transaction per `commit`, whatever it holds: that is the group commit.
 default sync flags; each of WRITEMAP, NOSYNC, MAPASYNC and NOMETASYNC may lose or corrupt what was acknowledged. Mode
 `async` accepts that for a power cut, and for nothing else: a commit returns when the kernel has it, a thread syncs
 every ASYNC_SYNC_SECONDS, and a machine that went down in between makes the log worthless, which `identity` finds by the
-kernel's boot id.
+id of the page cache.
 
 LMDB detects no corruption, opens a truncated file as long as its meta pages are whole, and goes on after a failed
 fsync. Hence the rules:
