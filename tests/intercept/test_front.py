@@ -307,6 +307,15 @@ async def test_a_stored_outcome_can_be_asked_for(door: Door) -> None:
     assert door.replica.calls == []
 
 
+async def test_an_outcome_says_which_of_our_errors_it_was(door: Door) -> None:
+    """After a 504 a client has to tell a 502 that had no effect from one that may have had."""
+    ours = problem(502, "set_aside", "It ended the service", "mend it")
+    for outcome, code in ((ours, "set_aside"), (Outcome(502, ours.head, b'{"code": "theirs"}'), None)):
+        door.replica.outcomes[ID] = Reply(outcome, 41, ID)
+        answer = await ask(door, b"GET /.well-known/outlive/outcomes/" + ID.hex().encode())
+        assert json.loads(answer.body).get("code") == code
+
+
 async def test_a_replica_that_cannot_tell_an_outcome_now_says_so(door: Door) -> None:
     door.replica.outcomes[ID] = Reply(Outcome(503, b"", b"not ready"), 0)
     answer = await ask(door, b"GET /.well-known/outlive/outcomes/" + ID.hex().encode())

@@ -99,12 +99,14 @@ def test_what_an_operator_has_to_see_to() -> None:
     assert view.troubles([kept, kept | {"name": "r2"}]) == [
         "a restore or its drill failed at r1, r2, and no log is cut meanwhile: 413"
     ]
+    way_out = "once the cause is mended, `outlive deadletter drop INDEX` lets writes go on"
     halted = READY | {"writes_refused": "The copies differ: body", "dead_letters": 2, "undecided": 0}
     assert view.troubles([halted, halted | {"name": "r2", "undecided": 7}, DOWN]) == [
         "writes are refused: The copies differ: body",
         "r2 can't go on: command 7 is undecided",
-        "dead letters: 2, see `outlive deadletter list`",
+        f"dead letters: 2, see `outlive deadletter list`; {way_out}",
     ]
+    assert view.troubles([READY | {"dead_letters": 1}]) == ["dead letters: 1, see `outlive deadletter list`"]
     assert "copies have parted" in view.troubles([READY | {"parted": 1}])[0]
     stopped = DOWN | {"state": "stopped"}
     assert view.troubles([READY, READY, stopped]) == []

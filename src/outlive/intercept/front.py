@@ -27,7 +27,7 @@ from outlive.intercept.policy import Mode, Route, RoutePolicy, only_utf8
 from outlive.protocols.canonical import canonical_call
 from outlive.protocols.fields import METHOD_OVERRIDES, SAFE_METHODS
 from outlive.protocols.keys import MEANT, fingerprint_of, is_key, scoped_key
-from outlive.protocols.problems import problem
+from outlive.protocols.problems import code_of, problem
 from outlive.protocols.requests import Request
 from outlive.protocols.upgrades import asks_for_events, asks_for_websocket, expected_accept
 from outlive.replica.tunnels import Upgrade
@@ -229,6 +229,8 @@ class Front:
         if not reply.index:
             return reply.outcome
         state = {"request_id": digits.decode(), "index": reply.index, "status": reply.outcome.status}
+        if code := code_of(reply.outcome):
+            state["code"] = code
         return Outcome(200, _JSON, msgspec.json.encode(state))
 
 

@@ -175,7 +175,8 @@ def troubles(rows: Sequence[Row]) -> list[str]:
         kept = ", ".join(row["name"] for row in rows if row.get("log_kept_why") == why)
         lines.append(f"a restore or its drill failed at {kept}, and no log is cut meanwhile: {why}")
     count = max((row.get("dead_letters") or 0 for row in rows), default=0)
-    return [*lines, f"dead letters: {count}, see `outlive deadletter list`"] if count else lines
+    way_out = "; once the cause is mended, `outlive deadletter drop INDEX` lets writes go on" if refused else ""
+    return [*lines, f"dead letters: {count}, see `outlive deadletter list`{way_out}"] if count else lines
 
 
 def snapshots_may_lack_state(rows: Sequence[Row]) -> bool:

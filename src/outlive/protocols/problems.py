@@ -41,3 +41,11 @@ def problem(
     document = _Problem(f"/problems/{code}", title, status, code, hint, retryable, shown)
     head = _HEAD if retry_after is None else b"%bRetry-After: %d\r\n" % (_HEAD, retry_after)
     return Outcome(status, head, _encode(document))
+
+
+def code_of(outcome: Outcome) -> str:
+    """Return the code of an answer that `problem` has made; nothing for any other."""
+    try:
+        return msgspec.json.decode(outcome.body, type=_Problem).code if outcome.head.startswith(_HEAD) else ""
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # a service may send the same fields
+        return ""
