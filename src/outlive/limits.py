@@ -350,7 +350,8 @@ RECONNECT_SECONDS_MAX = 1.0
 """The pause before a peer is dialled again is drawn from below a bound that doubles from MIN to MAX."""
 
 PEER_AWAY_SECONDS = 5.0
-"""A peer that can't be reached for so long is told of in the log: more than it takes to start again."""
+"""A peer that is silent for longer counts as away, and the log says so: more than it takes to start again. A disputed
+command waits as long for a peer's answer."""
 
 PEER_ACK_SECONDS_MAX = 3.0
 """Sent bytes a peer's machine has not acknowledged for so long mean a dead connection (TCP_USER_TIMEOUT)."""
@@ -454,9 +455,6 @@ STATE_SILENCE_SECONDS_MAX = 10.0
 
 SNAPSHOT_TELL_SECONDS = 1.0
 """How often peers are told what snapshot is offered here."""
-
-SNAPSHOT_HEARD_SECONDS = 5.0
-"""A peer that told nothing for longer counts as away. A disputed command waits as long for a peer's answer."""
 
 RECHECK_SECONDS_MAX = 600.0
 """For so long, no log is cut while an outvoted copy is down (see `recheck`)."""
@@ -596,4 +594,4 @@ assert BACKOFF_SECONDS_MIN < BACKOFF_SECONDS_MAX
 assert SNAPSHOT_BYTES_MAX // SNAPSHOT_CHUNK_BYTES * 40 + SAMPLES_MAX * 2 * HEAD_BYTES_MAX < MANIFEST_BYTES_MAX
 assert SAMPLES_MAX * 2 * HEAD_BYTES_MAX < STATE_BUFFER_BYTES_MAX  # they go to the peers in one message
 assert SERVICE_START_SECONDS_MAX + CAPTURE_SECONDS_MAX < DRILL_SILENCE_SECONDS_MAX
-assert 2 * SNAPSHOT_TELL_SECONDS < SNAPSHOT_HEARD_SECONDS < SNAPSHOT_PIN_SECONDS
+assert 2 * SNAPSHOT_TELL_SECONDS < PEER_AWAY_SECONDS < SNAPSHOT_PIN_SECONDS

@@ -224,7 +224,7 @@ async def test_two_replicas_with_different_logs_do_not_go_on_without_the_third(
 ) -> None:
     first, third = await give_two_logs(trio)
     await trio.stop(third)
-    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 1.0)
+    monkeypatch.setattr(limits, "PEER_AWAY_SECONDS", 1.0)
     await trio.start(first)
     await until(lambda: any(life.running.done() for life in trio.lives.values()))
     for me, life in [*trio.lives.items()]:

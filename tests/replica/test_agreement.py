@@ -105,7 +105,7 @@ def test_a_newcomer_does_not_outvote_an_answer_that_may_have_left(witness: str) 
             if witness == "was removed":
                 copy.agreement.reported = lambda index: {TWO: said}
             copy.execute()
-        crowd.pass_time(2 * limits.SNAPSHOT_HEARD_SECONDS)
+        crowd.pass_time(2 * limits.PEER_AWAY_SECONDS)
         assert [(copy.agreement.agreed, copy.splits[:1]) for copy in rest] == [(0, [1])] * 2
 
 
@@ -245,7 +245,7 @@ def test_it_is_told_too_when_only_one_who_is_away_could_help(crowd: Crowd) -> No
     two.mood = 1
     one.execute()
     two.execute()
-    crowd.pass_time(limits.SNAPSHOT_HEARD_SECONDS + 1)
+    crowd.pass_time(limits.PEER_AWAY_SECONDS + 1)
     assert {*one.splits} == {*two.splits} == {1}
 
 
@@ -453,7 +453,7 @@ def test_a_replica_ends_if_the_majority_has_another_log(crowd: Crowd) -> None:
     with pytest.raises(StorageBroken, match="most replicas have another log than this one, up to command 5"):
         crowd.pass_time()
     crowd.copies[ONE].loop.kill()
-    crowd.pass_time(2 * limits.SNAPSHOT_HEARD_SECONDS)
+    crowd.pass_time(2 * limits.PEER_AWAY_SECONDS)
 
 
 def test_the_last_answer_before_a_crash_shows_another_log_too_and_its_replica_stays_away(crowd: Crowd) -> None:
@@ -487,7 +487,7 @@ def test_two_replicas_with_different_logs_do_not_go_on_without_the_third(crowd: 
     give_two_logs(crowd)
     crowd.away = {THREE}
     with pytest.raises(StorageBroken, match="another log"):
-        crowd.pass_time(2 * limits.SNAPSHOT_HEARD_SECONDS)
+        crowd.pass_time(2 * limits.PEER_AWAY_SECONDS)
     assert not [*crowd.directory.glob("*.outvoted")], "either may have the same as the third"
 
 

@@ -318,7 +318,7 @@ async def test_a_peers_snapshot_does_not_stay_where_a_drill_finds_no_room(
 @pytest.fixture
 async def slow_fetch(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> asyncio.Event:
     """Have a drill wait for a peer's snapshot, though it has a later one of its own; return what lets that through."""
-    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 0.3)
+    monkeypatch.setattr(limits, "PEER_AWAY_SECONDS", 0.3)
     fetch, asked, through = Downloader._manifest, asyncio.Event(), asyncio.Event()
 
     async def slowly(downloader: Downloader, source: ReplicaId, offer: Offer) -> bytes:
@@ -332,7 +332,7 @@ async def slow_fetch(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> async
     await until(asked.is_set)
     since = time.monotonic()
     await cluster.goes_on(DISTANCE)
-    await until(lambda: time.monotonic() - since > 2 * limits.SNAPSHOT_HEARD_SECONDS)
+    await until(lambda: time.monotonic() - since > 2 * limits.PEER_AWAY_SECONDS)
     return through
 
 

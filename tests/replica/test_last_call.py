@@ -65,7 +65,7 @@ async def test_the_call_of_the_last_life_is_tried_or_reported(mode: StateMode, o
     copy.majority.last_call.write(SentCommand(1, on_trial))
     copy.deliver(1)
     copy.run()
-    await until(lambda: copy.majority.rulings.is_suspect(1))
+    await until(lambda: copy.majority.rulings.is_in_question(1))
     await until(lambda: copy.majority.rulings.reported(1) or copy.applier.executions)
     assert (bool(copy.majority.rulings.reported(1)), copy.applier.executions) == (on_trial, not on_trial)
     await copy.close()

@@ -80,6 +80,11 @@ async def test_a_rescue_right_after_a_kill_keeps_the_answers_that_have_left(tmp_
     assert Three(left.parent, 2).views[ONE].agreement.is_agreed_failure(1)
 
 
+def test_a_replica_that_never_kept_answers_has_none_to_forget(tmp_path: Path) -> None:
+    majority.forget_lost_answers(2, (), tmp_path / "answers", ())
+    assert not [*tmp_path.iterdir()]
+
+
 @pytest.mark.parametrize("rescued", [True, False])
 @pytest.mark.parametrize(("status", "wrong_at"), [(500, 2), (429, 2), (200, 0)])
 async def test_a_copy_whose_lone_failure_is_dropped_counts_as_wrong(

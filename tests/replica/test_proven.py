@@ -74,7 +74,7 @@ async def test_after_a_partition_a_proven_offer_is_waited_for_but_not_for_ever(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Replica 1 may be about to speak, or be paused."""
-    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 0.3)
+    monkeypatch.setattr(limits, "PEER_AWAY_SECONDS", 0.3)
     one, two, late = (Replica(tmp_path, number) for number in (1, 2, 3))
     two.take(70)
     late.hear(one, two)
@@ -98,7 +98,7 @@ async def test_a_log_that_starts_earlier_at_another_peer_is_enough(tmp_path: Pat
 async def test_after_that_an_untried_one_is_taken_only_if_no_log_comes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, log_comes: bool
 ) -> None:
-    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 0.3)
+    monkeypatch.setattr(limits, "PEER_AWAY_SECONDS", 0.3)
     one, two, late = Replica(tmp_path, 1), Replica(tmp_path, 2, 50), Replica(tmp_path, 3)
     two.store.prove(50, two.take(50).hash)
     two.take(70)

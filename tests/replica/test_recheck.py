@@ -206,7 +206,7 @@ async def test_peers_keep_their_logs_while_the_case_is_open(copy: Copy, tmp_path
 async def test_peers_keep_their_logs_for_a_while_after_its_sidecar_has_ended(
     copy: Copy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 0.05)
+    monkeypatch.setattr(limits, "PEER_AWAY_SECONDS", 0.05)
     peer = Copy(2, tmp_path / "peer", copy.mesh)
     peer.run_transfer()
     await outvote_and_stay_down(copy)

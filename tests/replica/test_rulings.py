@@ -378,7 +378,7 @@ async def test_when_the_only_one_who_could_decide_is_away_an_operator_may(three:
 async def test_when_two_differ_and_the_third_is_away_the_command_is_shown_to_the_operator(
     three: Three, monkeypatch: pytest.MonkeyPatch, away: str
 ) -> None:
-    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 0.5)
+    monkeypatch.setattr(limits, "PEER_AWAY_SECONDS", 0.5)
     if away == "sidecar":
         three.views[THREE].close()
     three.answer(ONE, 1, b"one")

@@ -38,7 +38,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("SWEEP_SECONDS", "TICK_SECONDS", "CHECKPOINT_SETTLE_SECONDS", "BACKOFF_SECONDS_MIN"):
         monkeypatch.setattr(limits, name, 0.005)
     monkeypatch.setattr(limits, "SNAPSHOT_TELL_SECONDS", 0.02)
-    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 0.2)
+    monkeypatch.setattr(limits, "PEER_AWAY_SECONDS", 0.2)
     monkeypatch.setattr(limits, "SNAPSHOT_REQUEST_SECONDS_MAX", 0.3)
 
 
@@ -257,7 +257,7 @@ def test_a_large_snapshot_must_save_more() -> None:
 
 async def test_peers_know_at_once_of_who_has_just_come(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "SNAPSHOT_TELL_SECONDS", 1000)
-    monkeypatch.setattr(limits, "SNAPSHOT_HEARD_SECONDS", 10_000)
+    monkeypatch.setattr(limits, "PEER_AWAY_SECONDS", 10_000)
     one = cluster.start(1)
     await one.ready()
     two = cluster.start(2)

@@ -116,7 +116,7 @@ class FilesCopy:
 
     async def _end_if_split(self) -> None:
         """Both sides end, and try again: only a replica that is away can tell whose log most have."""
-        await asyncio.sleep(limits.SNAPSHOT_HEARD_SECONDS)  # until then a peer may just not have been heard yet
+        await asyncio.sleep(limits.PEER_AWAY_SECONDS)  # until then a peer may just not have been heard yet
         while not self._is_split():
             await asyncio.sleep(limits.ANSWERS_BEAT_SECONDS)
         raise LogsDiffer("a replica has another log than this one, and without it there is no majority")

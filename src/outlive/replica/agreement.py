@@ -6,7 +6,8 @@ leave this replica only when each command that they rest on is agreed, and this 
 
     this copy gave another answer than the majority,    `on_wrong_answer`: it has to leave service and be rebuilt
     or than before, or executed what is set aside
-    no answer can reach a majority any more             `on_split`: the service is not deterministic
+    answers differ, and no voter who is here can make   `on_split`: this copy reports its answer, and `rulings`
+    a majority any more, or none has for seconds        decides. A late answer may still be agreed
 
 A command that failed with a 5xx at most copies may succeed in a replay. Such a copy is wrong, but it first executes on
 to the end of what is agreed, without telling anybody. That finds all such commands, so that `omissions` needs few
@@ -26,7 +27,7 @@ These indices say how far things are. Always confirmed <= agreed <= ledger.last.
     ledger.last   the last answer known here, this copy's own or an agreed one
     agreed        up to here each command has a majority's answer, or is set aside; it never goes back
     executed      the last command that this copy has answered since its service was started
-    confirmed     this copy gave the agreed answers up to here: the earlier of the two, less if it differs
+    confirmed     this copy gave the agreed answers up to here: min(agreed, executed), less if it differs
     may_leave     the same; where answers leave at once, `executed`, less if it differs. Reads go by this;
                   the answer to a write may also wait for a retrial (`Majority.may_answer`)
 
@@ -177,8 +178,8 @@ class Agreement:
         differs        anything                            nothing is told
         executed it    anything, but it is set aside       the copy is wrong
         passed it by   an answer that is not agreed        the ledger is cut there: it was set aside since
-        anything       nothing, or has forgotten it        the answer is kept and told; `_adopt` compares it later
-        anything       an answer                           the copy is wrong, unless the two match
+        anything       nothing, or an unagreed UNKNOWN     the answer is kept and told; `_adopt` compares it later
+        anything       anything else                       the copy is wrong, unless they match (see `_use_up_retry`)
         """
         assert index == self.executed + 1, (index, self.executed)
         self.executed = index
@@ -317,7 +318,7 @@ class Agreement:
     # --- peers -------------------------------------------------------------------------------------------------------
 
     def answered_by_peer(self, index: Index) -> bool:
-        """Say whether a peer has executed the command at `index`."""
+        """Say whether a peer is past the command at `index`: it has answered it, or the command is set aside."""
         return index <= self.agreed or any(peer.told.last >= index for peer in self._peers.values())
 
     def is_known_to_end(self, index: Index) -> bool:
@@ -354,7 +355,8 @@ class Agreement:
         peer.hold_to(self._ledger, self.agreed, retries=self.in_contract_state)
         before = self.agreed
         self._step()
-        if self.agreed < peer.agreed and (self.agreed > before or self._may_ask()):
+        has_just_asked = self._loop.time() - self._asked_at < limits.SWEEP_SECONDS
+        if self.agreed < peer.agreed and (self.agreed > before or not has_just_asked):
             self._ask(sender)
 
     def _ignore(self, peer: Peer) -> None:
@@ -368,10 +370,6 @@ class Agreement:
             if len(others & {*electorate.voters}) >= electorate.majority:  # else one who is away may have ours
                 raise outvoted(self._ledger.outvoted, what)
             raise LogsDiffer(what)
-
-    def _may_ask(self) -> bool:
-        """Say whether it is not just now that somebody was asked: all who know more tell so with each message."""
-        return self._loop.time() - self._asked_at >= limits.SWEEP_SECONDS
 
     def _ask(self, peer: ReplicaId) -> None:
         """Ask one who knows more for what follows here. What no peer can tell any more is taken as it is."""
@@ -472,7 +470,7 @@ class Agreement:
             self._report_if_split(first, told, missing=electorate.majority - alike)
         if digests and voters_changed and self._may_contradict(first, digests):
             # As a rule, a voter's answer is just on its way.
-            if self._time_dispute(first) >= limits.SNAPSHOT_HEARD_SECONDS:
+            if self._time_dispute(first) >= limits.PEER_AWAY_SECONDS:
                 self.on_split(first)
             return b""
         return digests
@@ -514,7 +512,7 @@ class Agreement:
 
     def _report_if_split(self, index: Index, told: dict[ReplicaId, bytes], *, missing: int) -> None:
         """Call `on_split` if the `missing` answers can come only from one who is away, or whose service is."""
-        waits = self._time_dispute(index) < limits.SNAPSHOT_HEARD_SECONDS
+        waits = self._time_dispute(index) < limits.PEER_AWAY_SECONDS
         silent = [voter for voter, digests in told.items() if waits and not digests and self._peers.is_here(voter)]
         if sum(self.reported(index).get(voter) != b"" for voter in silent) < missing:
             self.on_split(index)

@@ -295,7 +295,7 @@ class Applier:
     @property
     def is_trying(self) -> bool:
         """Whether a command is in question. Streams and passed calls are not sent, or it might get their blame."""
-        return self.majority.rulings.in_question or self.applied < self.alone_until or self.until != FOR_EVER
+        return self.majority.rulings.any_in_question or self.applied < self.alone_until or self.until != FOR_EVER
 
     @property
     def last_sent(self) -> Index:
@@ -371,9 +371,9 @@ class Applier:
         if self._lane.single_use or self._sent[0].index <= self.alone_until or (ahead is not None and ahead.quiet):
             return False
         rulings = self.majority.rulings
-        if command is None or verdict.outcome is not None or rulings.is_suspect(turn.index):
+        if command is None or verdict.outcome is not None or rulings.is_in_question(turn.index):
             return False
-        if rulings.is_suspect(self._sent[0].index) or self.majority.is_call_kept(turn.index):
+        if rulings.is_in_question(self._sent[0].index) or self.majority.is_call_kept(turn.index):
             return False
         return command.request_id not in self._sent_ids
 
@@ -401,7 +401,7 @@ class Applier:
         self.executions += 1
         self.majority.before_sending(index)
         generation = self._generation
-        if self.majority.rulings.is_suspect(index):
+        if self.majority.rulings.is_in_question(index):
             self._lane.renew()  # or its failure could be that of the connection
         facts = (index, self._sent_time_ms, command.seed, command.request_id.hex().encode(), index)
         data = delivery_bytes(command.head, _INJECTED % facts, command.body)

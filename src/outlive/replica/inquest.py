@@ -9,8 +9,8 @@ do. Only a rest gives that, a time in which the service is sent nothing:
     suspected   it ended again, with some of the same commands in question: it rests after the last of them. Most often
                 it lives, and all are cleared
     halved      it did not: it rests after the middle one, and so on, until one command is left
-    probed      in place of that command it is sent a request that asks for nothing. A service that ends after so many
-                requests ends now. One that lives is rebuilt, since a handler may have taken the probe for a write
+    no-op       in place of that command it is sent a request that asks for nothing. A service that ends after so many
+                requests ends now. One that lives is rebuilt, since a handler may have taken the no-op for a write
     tried       it rests before that command, ever longer, in case it ends after some time. If it lives until it gets
                 the command, and ends then, DEATHS_MAX times in a row, that command is to blame
 """
@@ -59,10 +59,10 @@ class Inquest:
         self._ends = 0
         """How many lives in a row have ended with those in question: 1 is noted, 2 suspected, more is halved.
 
-        Once one command is left, the service is probed, and then that command is tried.
+        Once one command is left, the service gets a no-op, and then that command is tried.
         """
-        self._probed: Index = 0
-        """The command in whose place the service has outlived a probe."""
+        self._no_op_at: Index = 0
+        """The command in whose place the service has outlived a no-op."""
         self._tried = 0
         """How often the service outlived a trial of `_cleared`, and not `_last`, the only one that is left."""
         self._command: Command | None = None
@@ -123,18 +123,18 @@ class Inquest:
             index = (self._cleared + self._last) // 2
         elif self._is_narrowing:
             await self._rest(self._cleared, limits.REST_SECONDS * 2**self._tried)
-            if self._probed != self._last:
-                await self._probe()
+            if self._no_op_at != self._last:
+                await self._send_no_op()
                 return
             self._command = self._applier.waiting(self._last)
         await self._rest(index, limits.REST_SECONDS)
         self._cleared = index
 
-    async def _probe(self) -> None:
+    async def _send_no_op(self) -> None:
         self.has_sent_no_op = True
         self._pool.call(NO_OP, b"OPTIONS", lambda answer: None)
         await self._rest(self._cleared, limits.REST_SECONDS)
-        self._probed = self._last
+        self._no_op_at = self._last
 
     async def _rest(self, place: Index, seconds: float) -> None:
         """Send the service nothing for so long once it has answered up to `place`."""
@@ -160,6 +160,6 @@ class Inquest:
 
     def _close(self) -> None:
         """Nothing is in question any more."""
-        self._cleared = self._last = self._ends = self._probed = self._tried = 0
+        self._cleared = self._last = self._ends = self._no_op_at = self._tried = 0
         self._rulings.fatal = None
         self._applier.until = FOR_EVER

@@ -218,7 +218,7 @@ class Majority:
         """Take note that the service is about to get a command."""
         self.may_hold = index
         if self.is_call_kept(index):
-            self.last_call.write(SentCommand(index, on_trial=self.rulings.is_suspect(index)))
+            self.last_call.write(SentCommand(index, on_trial=self.rulings.is_in_question(index)))
         agreement = self.agreement
         if agreement.in_contract_state:
             # It goes with a peer's success as soon as that is due. So what peers have told is a failure, as a rule.
@@ -503,6 +503,8 @@ def forget_lost_answers(chosen: Index, voted: Iterable[bytes], directory: Path, 
     Without them a replay would execute what had failed, and give its ids to other requests. A `contract` service is
     rebuilt if a failure goes: its index would pass for proof that it has the command.
     """
+    if not directory.exists():
+        return
     (directory / _REPORTS).unlink(missing_ok=True)  # they were promises to replicas that are gone
     (directory / LAST_CALL).unlink(missing_ok=True)
     cut_file(directory / _LEDGER, AnswerDigest(noise).kind, chosen, voted, functools.partial(mark_stopped, directory))

@@ -118,7 +118,7 @@ class Peers(dict[ReplicaId, Peer]):
     def is_here(self, replica: ReplicaId) -> bool:
         """Say whether a replica was heard lately, or may be yet since this one has just begun to listen."""
         heard_at = self[replica].heard_at if replica in self else self._began_at
-        return replica == self._me or self._clock() - heard_at < limits.SNAPSHOT_HEARD_SECONDS
+        return replica == self._me or self._clock() - heard_at < limits.PEER_AWAY_SECONDS
 
     def here(self) -> list[Peer]:
         """Return those that were heard lately."""

@@ -129,7 +129,7 @@ class Recovery:
         applied, majority = self._applier.applied, self._majority
         told = applied >= majority.agreement.agreed
         resting = self._inquest.open
-        return self._state == "replaying" and told and not resting and majority.rulings.is_suspect(applied + 1)
+        return self._state == "replaying" and told and not resting and majority.rulings.is_in_question(applied + 1)
 
     @property
     def lag(self) -> int:
@@ -220,7 +220,7 @@ class Recovery:
         `overtaken`       is sent again, if not held    no           counts
         `failing`         see `_unbearable_failure`     if it ended  is distrusted if it lives
         `hanging`         is sent again                 no           is distrusted
-        `catching_up`     there is none                 has probed   (such a service is not rebuilt for a probe)
+        `catching_up`     there is none                 sent a no-op (such a service is not rebuilt for that)
         `dying`           is a suspect, unless agreed   may begin    counts
 
         `_distrust_index` has the two exceptions to that distrust. Nothing is awaited between `_why_not_replay` and
@@ -288,7 +288,7 @@ class Recovery:
     async def _catch_up(self) -> str:
         """Become ready once this copy is level with the others, and again each time that it fell behind.
 
-        Returns why to rebuild it, if an inquest has probed the service. A `contract` one would keep its state anyway.
+        Returns why to rebuild it, if an inquest has sent it a no-op. A `contract` one would keep its state anyway.
         """
         while self._inquest.open:
             await self._inquest.go_on()

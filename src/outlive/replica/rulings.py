@@ -27,13 +27,15 @@ What moves a command at one copy:
     held         the copy has rested, and it is its turn   on trial         `_trying`
     on trial     the service fails again                   reported         `_mine`
     a suspect    it needs no trial (`_needs_no_trial`)     reported         `_mine`
-    answered     no answer can have a majority (`report`)  reported         `_mine`
+    answered     answers are split (`Agreement.on_split`)  reported         `_mine`
     reported     enough reports are ordered (`_judge`)     set aside        `_single`, or `halts` if answers differ
     anything     it is agreed (`_sweep`)                   done with
 
-Where an earlier life of this copy may have answered it, it goes to `_cannot_report` in place of `_mine`. If nothing
-moves it for long, it is `undecided`. Only `_mine` outlives the sidecar, and one suspect may (`last_call`). The note
-that ends a retrial is never a suspect, but it is reported and set aside like a command (`_fail_retrial`).
+Where an earlier life of this copy may have answered it, it goes to `_cannot_report` in place of `_mine`. A command in
+either of them, or in `_suspects`, is *in question*. If nothing moves it for long, it is `undecided`. That is how two
+copies end that differ while the third is away: it may have given either answer, so their reports decide nothing.
+Only `_mine` outlives the sidecar, and one suspect may (`last_call`). The note that ends a retrial is never a suspect,
+but it is reported and set aside like a command (`_fail_retrial`).
 
 When the copies' answers differ, everything after the command is set aside as well, until an operator resumes: what a
 service does by chance can't be kept the same.
@@ -236,7 +238,7 @@ class Rulings:
 
     def admit(self, index: Index) -> bool:
         """Let this copy execute a command, or have it wait until `on_news`. A suspect that is let in is on trial."""
-        if not self.is_suspect(index) or index <= self._agreement.agreed:
+        if not self.is_in_question(index) or index <= self._agreement.agreed:
             return True
         if self._held.at != index:
             self._held = _Since(index, self._loop.time())
@@ -257,12 +259,12 @@ class Rulings:
             return False
         return self._is_my_turn(index) or self._agreement.answered_by_peer(index)
 
-    def is_suspect(self, index: Index) -> bool:
-        """Say whether a command is in question, so that it has to go to the service alone."""
+    def is_in_question(self, index: Index) -> bool:
+        """Say whether a command is a suspect, or has a disputed answer. Then it has to go to the service alone."""
         return index in self._suspects or index in self._mine or index in self._cannot_report
 
     @property
-    def in_question(self) -> bool:
+    def any_in_question(self) -> bool:
         """Whether a command in question is to be tried here, or by another copy first."""
         return bool(self._suspects or self._mine or self._cannot_report) and not self.undecided
 
@@ -533,7 +535,7 @@ class Rulings:
         replays = executed < index - 1
         is_on_trial = executed < index == self._trying and index not in self._mine  # it may take minutes
         awaits_trial = replays or is_on_trial
-        if self._next.at != index or awaits_trial or self.of(index) is not None or not self.is_suspect(index):
+        if self._next.at != index or awaits_trial or self.of(index) is not None or not self.is_in_question(index):
             self._next, self.undecided = _Since(index, now), 0
         elif not self.undecided and now - self._next.began_at > limits.UNDECIDED_SECONDS:
             self.undecided = index

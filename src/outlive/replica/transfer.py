@@ -267,7 +267,7 @@ class Transfer:
         return {peer: heard.offer for peer, heard in self._heard.items() if self._lately(heard)}
 
     def _lately(self, heard: _Heard) -> bool:
-        return self._loop.time() - heard.at < limits.SNAPSHOT_HEARD_SECONDS
+        return self._loop.time() - heard.at < limits.PEER_AWAY_SECONDS
 
     def _look(self) -> None:
         """See whether a snapshot that is here leads further, or one that is not should be fetched."""
@@ -357,12 +357,12 @@ class Transfer:
 
     def _is_stuck(self) -> bool:
         """Say whether this replica has not moved for a while. As long as it does, a peer's log may close the gap."""
-        return self._loop.time() - self._moved_at >= limits.SNAPSHOT_HEARD_SECONDS
+        return self._loop.time() - self._moved_at >= limits.PEER_AWAY_SECONDS
 
     def _all_have_spoken(self) -> bool:
         """Say whether no proven snapshot may be offered yet. A peer that is paused is not waited for long."""
         spans = {peer: heard.at - heard.since for peer, heard in self._heard.items() if self._lately(heard)}
-        has_waited = max(spans.values(), default=0) > limits.SNAPSHOT_HEARD_SECONDS
+        has_waited = max(spans.values(), default=0) > limits.PEER_AWAY_SECONDS
         return has_waited or spans.keys() >= {*self._channel.peers()}
 
     def _choice_to_borrow(self) -> tuple[ReplicaId, Offer] | None:
@@ -374,7 +374,7 @@ class Transfer:
 
     def _newest(self, offers: Iterable[tuple[ReplicaId, Offer]]) -> tuple[ReplicaId, Offer] | None:
         """A peer from which a fetch has just failed is left alone for a while."""
-        since = self._loop.time() - limits.SNAPSHOT_HEARD_SECONDS
+        since = self._loop.time() - limits.PEER_AWAY_SECONDS
         rested = [(peer, offer) for peer, offer in offers if self._failed_at.get(peer, since) <= since]
         return max(rested, key=lambda one: (one[1].slot, one[0]), default=None)
 
