@@ -106,6 +106,7 @@ def test_what_an_operator_has_to_see_to() -> None:
         "r2 can't go on: command 7 is undecided",
         f"dead letters: 2, see `outlive deadletter list`; {way_out}",
     ]
+    assert way_out not in view.troubles([halted | {"snapshots_suspected": True}])[-1]
     assert view.troubles([READY | {"dead_letters": 1}]) == ["dead letters: 1, see `outlive deadletter list`"]
     assert "copies have parted" in view.troubles([READY | {"parted": 1}])[0]
     stopped = DOWN | {"state": "stopped"}

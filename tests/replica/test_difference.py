@@ -245,7 +245,8 @@ def test_an_uploaded_database_runs_no_code_of_its_own(pair: Pair) -> None:
 def test_no_index_of_an_uploaded_database_is_computed(pair: Pair, made_by: str) -> None:
     for number, place in enumerate(pair.places):
         with closing(sqlite3.connect(place / "upload.db")) as database:
-            database.executescript("CREATE TABLE t (a); CREATE INDEX i ON t (a); PRAGMA writable_schema = ON")
+            database.executescript('CREATE TABLE t (a); CREATE INDEX i ON t (a); CREATE TABLE "1x" (a)')
+            database.execute("PRAGMA writable_schema = ON")
             database.executemany("INSERT INTO t VALUES (?)", [(1,)] * number)  # only a row would have it fail
             database.execute("UPDATE sqlite_master SET sql = ? WHERE name = 'i'", (made_by,))
             database.commit()

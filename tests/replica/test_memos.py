@@ -23,11 +23,11 @@ def test_it_is_read_as_it_was_written_until_it_is_removed(tmp_path: Path, fsync:
     assert not logs
 
 
-@pytest.mark.parametrize("contents", [b"", b'"seven"'])
+@pytest.mark.parametrize("contents", [b"", b"7", b'"\xff"'])
 def test_a_damaged_one_is_named(tmp_path: Path, contents: bytes) -> None:
     (file := tmp_path / "memo").write_bytes(contents)
     with capture_logs() as logs:
-        assert read_memo(file, int) is None
+        assert read_memo(file, str) is None
     assert [(entry["event"], entry["file"]) for entry in logs] == [("can't be read", str(file))]
 
 

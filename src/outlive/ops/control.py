@@ -8,7 +8,7 @@
     POST /members                                       add one replica; answers once it is known to the others
     POST /members/{name}/remove
     /deadletters and below                              as at a sidecar (see `deadletters`)
-    POST /stop                                          as Ctrl-C
+    POST /stop                                          as SIGTERM
 
 It listens on loopback and asks for no password, so it must not be reachable through somebody's browser: a request that
 bears an Origin, or names another host than the listener's own (DNS rebinding), is refused.

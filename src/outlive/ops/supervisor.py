@@ -6,7 +6,7 @@ it away and the sidecars would go on, were they not told to end with it.
 
 Stopping: the first SIGINT, SIGTERM or POST /stop asks every sidecar to drain; the second, or DRAIN_SECONDS_MAX, kills
 what is left. `run` returns 0 after a clean drain, 1 when something had to be killed, and a sidecar's own exit code when
-every replica ended for good by itself.
+every replica ended for good by itself. If a stop would lose state, one more SIGINT is needed: the first only warns.
 """
 
 from __future__ import annotations

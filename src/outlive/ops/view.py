@@ -175,7 +175,8 @@ def troubles(rows: Sequence[Row]) -> list[str]:
         kept = ", ".join(row["name"] for row in rows if row.get("log_kept_why") == why)
         lines.append(f"a restore or its drill failed at {kept}, and no log is cut meanwhile: {why}")
     count = max((row.get("dead_letters") or 0 for row in rows), default=0)
-    way_out = "; once the cause is mended, `outlive deadletter drop INDEX` lets writes go on" if refused else ""
+    may_drop = refused and not snapshots_may_lack_state(rows)  # else the drop would end the only right state
+    way_out = "; once the cause is mended, `outlive deadletter drop INDEX` lets writes go on" if may_drop else ""
     return [*lines, f"dead letters: {count}, see `outlive deadletter list`{way_out}"] if count else lines
 
 

@@ -47,6 +47,10 @@ _COMPUTED_PARTS = """
     SELECT 1 FROM pragma_index_list(:table) AS one, pragma_index_xinfo(one.name) WHERE partial OR cid = -2
 """
 """Virtual columns, and indexes with a condition or on an expression. An integrity check would compute them all."""
+_READ_AS_NUMBER = re.compile(r"[-+]?[0-9]")
+"""The integrity check takes such a name for a number of errors, and checks all tables."""
+_CHECKED_SCHEMA_MAX = 1000
+"""Tables, indexes and the like. The check of one table looks at all of them."""
 _SCHEMA = "SELECT type, name, sql FROM sqlite_master UNION SELECT 'pragma', 'user_version', * FROM pragma_user_version"
 _BESIDE_SQLITE = ("-wal", "-shm", "-journal")
 """Files that belong to the database of the same name, which is read together with them."""
@@ -242,7 +246,7 @@ def _of_databases(name: str, one: Path, other: Path) -> Iterator[Difference]:
                 title = table.decode()
                 where = f"{name or WHOLE}, table {title}"
                 yield from _of_rows(where, _rows(first, title), _rows(second, title))
-                if _damage(first, title) != _damage(second, title):
+                if len(schemas[0]) <= _CHECKED_SCHEMA_MAX and _damage(first, title) != _damage(second, title):
                     yield Difference(where, "which fails SQLite's integrity check at a copy", DAMAGE)
     except (sqlite3.Error, UnicodeDecodeError):
         yield from _of_bytes(name, one, other)
@@ -251,7 +255,7 @@ def _of_databases(name: str, one: Path, other: Path) -> Iterator[Difference]:
 def _damage(database: sqlite3.Connection, table: str) -> object:
     """Return the first thing that SQLite finds wrong with a table. A damaged index hides rows that a scan finds."""
     try:
-        if database.execute(_COMPUTED_PARTS, {"table": table}).fetchone():
+        if _READ_AS_NUMBER.match(table) or database.execute(_COMPUTED_PARTS, {"table": table}).fetchone():
             return None
         database.execute("PRAGMA ignore_check_constraints = ON")
         return database.execute(f"PRAGMA integrity_check({_quoted(table)})").fetchone()
