@@ -21,10 +21,11 @@ from tests.replica.parts import (
 )
 
 from outlive import limits
-from outlive.replica.answers import NOT_EXECUTED, to_request
+from outlive.replica.answers import NOT_EXECUTED, UNKNOWN, to_request
 from outlive.replica.desk import KEY_IN_FLIGHT, NOT_READY, OVERLOADED
 from outlive.replica.letters import OLD_HALT, letter, refusal_for
 from outlive.replica.notes import FOR_EVER, SetAside, note_command
+from outlive.replica.peers import CODEC, Answers
 from outlive.replica.sessions import KEY_REUSED, SessionTable
 from outlive.replica.tunnels import Upgrade
 from outlive.types import Ballot, Batch, Outcome, ReadMode, ReplicaId, Reply
@@ -529,6 +530,21 @@ async def test_an_answer_in_a_retrial_leaves_only_once_that_is_compared(copy: Co
     copy.applier.advance()
     await until(lambda: copy.majority.agreement.confirmed == 2)
     assert (replies, copy.desk.outcome(copy.proposed()[0].request_id)) == ([], Reply(NOT_READY, 0))
+    copy.applier.until = FOR_EVER
+    copy.applier.advance()
+    assert (await answer(replies)).outcome.body == b"1"
+
+
+async def test_an_answer_in_a_retrial_leaves_though_the_peers_have_compared_that_first(copy: Copy) -> None:
+    """Nothing new is agreed when this copy comes to the note, and no client waits for that. It got a 504."""
+    copy.applier.until = 0
+    copy.ordering.deliver(batch_of(command(1)))
+    replies = copy.submit()
+    await until(lambda: copy.ordering.last_index == 2)
+    copy.ordering.deliver(batch_of(note_command(SetAside(1, has_retrial=True), OTHER, 0, 0)))
+    theirs = Answers(1, NOT_EXECUTED + 2 * UNKNOWN, 3, 1, 0, copy.majority.digest_of.kind)
+    copy.majority.agreement.on_message(ReplicaId(2), CODEC.encode(theirs))
+    assert copy.majority.agreement.agreed == 3
     copy.applier.until = FOR_EVER
     copy.applier.advance()
     assert (await answer(replies)).outcome.body == b"1"

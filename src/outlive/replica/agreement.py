@@ -126,7 +126,7 @@ class Agreement:
         """While a wrong copy executes on to find more to leave out: its first wrong answer, and where it stops."""
         self._differs_at: Index = 0
         """From this index on the service's answers do not count, and it is to be rebuilt; 0 if they all count."""
-        self._retried: set[Index] = set()
+        self._failed_once: set[Index] = set()
         self._peers = Peers(me, self._loop.time)
         self._told: Index = 0
         """The last digest that all peers were told."""
@@ -211,10 +211,10 @@ class Agreement:
         forgotten = self._ledger.first <= index and self._ledger.get(index) == UNKNOWN
         if not (self.in_contract_state and forgotten and any_server_error(digest)) or index in self.excuses:
             return False
-        if index in self._retried:
+        if index in self._failed_once:
             log.warning(FAILS_AGAIN, index=index, hint="see whether the copies are equal")
             return False
-        self._retried.add(index)
+        self._failed_once.add(index)
         return True
 
     def withhold(self, index: Index) -> None:

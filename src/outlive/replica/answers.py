@@ -4,7 +4,7 @@ A digest holds what carries meaning: the status, the fields but for noise, and t
 that two digests tell which part differs.
 
     status    2 bytes, the number itself
-    request   2 bytes of its id, which show whether two replicas have the same log
+    request   2 bytes of its id, which show whether two replicas have the same log; `to_request` adds them
     fields    4 bytes of BLAKE2b over the field lines, in their order
     body      8 bytes of BLAKE2b
 
@@ -14,7 +14,6 @@ error all but the status. A success that is `broken_off` has the service's statu
 A digest may tell less than that. Then it agrees with all that are the same in what it tells:
 
     it has               made by            for
-    no request           `AnswerDigest`     a note; for a request, `to_request` adds it
     no fields            `without_fields`   copies that ignore different fields
     only a status        `excused`          an answer that nobody can give again
     nothing: UNKNOWN     see below

@@ -294,8 +294,8 @@ class Applier:
 
     @property
     def is_trying(self) -> bool:
-        """Whether a command is in question. Streams and passed calls are not sent, or it might get their blame."""
-        return self.majority.rulings.any_in_question or self.applied < self.alone_until or self.until != FOR_EVER
+        """Whether commands are tried alone, or wait for that. They would get the blame for streams and passed calls."""
+        return self.majority.rulings.is_deciding or self.applied < self.alone_until or self.until != FOR_EVER
 
     @property
     def last_sent(self) -> Index:

@@ -448,6 +448,7 @@ class AnswerDesk:
             waiter.executed_at = index if first and first.index == applied.index else 0
             self._outbox.pop(command.request_id, None)
             self._unagreed.append(waiter)
+        if self._unagreed:  # any command may release others: the note that ends their retrial, if peers were first
             self._release()
         self._reads.release()
         if self._outbox:

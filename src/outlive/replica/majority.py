@@ -491,6 +491,7 @@ class Majority:
             # Say that 7 is set aside and 9 executed. The copy counts as differing from 9 on, yet 8 does not leave:
             # that is lowered to 7 when `Agreement._adopt` takes 7 as not executed, before 8 can be agreed.
             # After an operator's drop, `may_answer` holds 8 back.
+            # If 7 is still at the service, 6 counts as differing though it is innocent: its answer only waits longer.
             # If `executed` is 0 this does nothing, and need not: `record` refuses an answer to what is set aside.
             self.agreement.stop_counting()
             self.on_rebuild(Trouble(index, why))

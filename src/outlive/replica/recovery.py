@@ -220,7 +220,7 @@ class Recovery:
         `overtaken`       is sent again, if not held    no           counts
         `failing`         see `_unbearable_failure`     if it ended  is distrusted if it lives
         `hanging`         is sent again                 no           is distrusted
-        `catching_up`     there is none                 sent a no-op (such a service is not rebuilt for that)
+        `catching_up`     there was only a no-op        goes on      does not come up: see `_catch_up`
         `dying`           is a suspect, unless agreed   may begin    counts
 
         `_distrust_index` has the two exceptions to that distrust. Nothing is awaited between `_why_not_replay` and
@@ -510,7 +510,7 @@ class Recovery:
     def _note_end(self) -> None:
         """Open an inquest if the service ended while it was idle (the index is 0 then), or at an agreed command.
 
-        A command that nobody has answered yet becomes a suspect instead.
+        A command that is not agreed yet becomes a suspect instead.
         """
         if self._applier.current_index <= self._majority.agreement.agreed:
             self._inquest.service_ended()

@@ -264,8 +264,8 @@ class Rulings:
         return index in self._suspects or index in self._mine or index in self._cannot_report
 
     @property
-    def any_in_question(self) -> bool:
-        """Whether a command in question is to be tried here, or by another copy first."""
+    def is_deciding(self) -> bool:
+        """Whether a command is in question, and has not been left to an operator."""
         return bool(self._suspects or self._mine or self._cannot_report) and not self.undecided
 
     def _is_my_turn(self, index: Index) -> bool:
