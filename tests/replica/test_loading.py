@@ -6,12 +6,13 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 from tests.replica.parts import ALONE, WORLD, Echo, MemoryOrdering, batch_of, command, until
 from tests.replica.three import ONE, THREE, TWO, Three, digest_of
 
 from outlive import limits
 from outlive.ops.view import doubts
-from outlive.replica.majority import Majority, MajorityOptions, Trouble
+from outlive.replica.majority import REDIRECTED, Majority, MajorityOptions, Trouble
 from outlive.replica.sessions import SessionTable
 from outlive.types import Outcome
 
@@ -78,15 +79,16 @@ async def test_refusals_after_a_power_cut_are_believed_only_if_they_last(
 async def test_a_failure_of_what_may_have_succeeded_before_a_power_cut_is_named(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: int, rebuilds: int
 ) -> None:
-    """After a 5xx the service gets time to load first."""
+    """After a 5xx the service gets time to load first. The clock is behind, as it may be after a power cut."""
     ordering, failure = MemoryOrdering(), Outcome(status, b"", b"")
-    before, since = (msgspec.structs.replace(command(name), time_ms=ms) for name, ms in ((1, 999), (2, 1001)))
+    before, since = (msgspec.structs.replace(command(name), time_ms=ms) for name, ms in ((1, 1001), (2, 999)))
     ordering.deliver(batch_of(before, since))
     channel = Echo(ordering)
     majority = Majority(ONE, ordering, channel, tmp_path, lambda: 1000, lambda: bytes(16), MajorityOptions())
     channel.agreement = majority.agreement
     troubles: list[Trouble] = []
     majority.on_rebuild = troubles.append
+    majority.agreement.bound_forgotten(1)
     for _ in range(1 + rebuilds):
         assert not majority.may_be_lost
         majority.restart(0, 0, ALONE, SessionTable())
@@ -98,3 +100,16 @@ async def test_a_failure_of_what_may_have_succeeded_before_a_power_cut_is_named(
     when = "just before the replicas went down"
     assert majority.may_be_lost == f"command 1 (POST /) has status {status} now, and may have succeeded {when}"
     assert majority.may_be_lost in doubts([{"name": "r1", "may_be_lost": majority.may_be_lost}])[0]
+
+
+async def test_a_redirect_after_a_power_cut_is_named_in_the_log(tmp_path: Path) -> None:
+    """It may lead to the login page, where the first answer was a success."""
+    three = Three(tmp_path, 2)
+    three.views[ONE].close()
+    (tmp_path / "r1" / "ledger").unlink()
+    del three.views[ONE]
+    three.start(ONE, first_life=False).agreement.bound_forgotten(1)
+    with capture_logs() as logs:
+        for index in (1, 2):
+            three.answer(ONE, index, status=302)
+    assert [(entry["event"], entry["index"]) for entry in logs] == [(REDIRECTED, 1)]

@@ -116,6 +116,7 @@ class Trouble(NamedTuple):
 
 
 SET_ASIDE = "a command that was executed here is set aside"
+REDIRECTED = "a request is redirected now, and its first answer is forgotten: check that it has had its effect"
 RETRIED = "all copies execute the log anew from there on, since they may differ"
 UNHEARD = "it may have stored a command that failed at other copies, and its own answer was lost"
 FORGOTTEN = "nobody can tell any more what the majority answered"
@@ -161,7 +162,6 @@ class Majority:
         self._new_failures: deque[tuple[Index, bytes]] = deque()
         """Of a retrial that is not compared yet: where this copy has failed, and the answer before is given up."""
         self._me = me
-        self._began_ms = now_ms()
         self.digest_of = AnswerDigest(options.noise, options.places)
         self.ahead = LogAhead(ordering)
         self.directory = directory
@@ -263,7 +263,8 @@ class Majority:
             retrial.take(index, command, answer)
         if command.method:
             self.loading.note_answer(index, answer)
-        in_doubt = is_failure(answer) and self._may_have_succeeded(index, command)
+        forgotten = outcome.status >= 300 and self.agreement.may_have_forgotten(index)
+        in_doubt = forgotten and is_failure(answer)
         if outcome.status >= 500 and self.loading.may_explain(index, answer, in_doubt=in_doubt):
             self._withhold(index, outcome.status)
             return
@@ -272,6 +273,8 @@ class Majority:
         elif is_failure(answer) and self.agreement.is_given_up(index) and self._compared_at(index) > index:
             self._name_failure(index, command, outcome, "before a dead letter was dropped")
             self._new_failures.append((index, answer))
+        elif forgotten:  # a form is redirected either way, so this is no matter for `may_be_lost`
+            log.warning(REDIRECTED, index=index, request=request_line(command.head), status=outcome.status)
         self.agreement.record(index, answer, more=more)
         self._keep_new_failures()
         if self.agreement.in_contract_state:
@@ -349,10 +352,6 @@ class Majority:
     def may_be_lost(self) -> str:
         """Name the last request that most copies fail now, and that may have succeeded before."""
         return next((what for index, what in reversed(self._maybe_lost) if self.agreement.is_agreed_failure(index)), "")
-
-    def _may_have_succeeded(self, index: Index, command: Command) -> bool:
-        """Say whether an earlier life may have answered a command, and no ledger tells how."""
-        return command.time_ms < self._began_ms and self.agreement.may_have_forgotten(index)
 
     def heed(self, index: Index) -> Verdict:
         """Return what comes of the note at `index`: for most nothing that is compared."""
