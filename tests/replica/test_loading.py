@@ -55,22 +55,25 @@ async def test_a_service_that_refuses_for_long_is_believed(tmp_path: Path, monke
     await until(lambda: all(view.agreement.confirmed == 1 for view in three.views.values()))
 
 
+@pytest.mark.parametrize("has_ready_path", [False, True])
 async def test_refusals_after_a_power_cut_are_believed_only_if_they_last(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_ready_path: bool
 ) -> None:
     """What was answered last may be forgotten by all, and services that load would agree to refuse it."""
     monkeypatch.setattr(limits, "WARM_UP_SECONDS", 0.0)
     ordering = MemoryOrdering()
     ordering.deliver(batch_of(command(1)))
     channel = Echo(ordering)
-    majority = Majority(ONE, ordering, channel, tmp_path, WORLD.now_ms, lambda: bytes(16), MajorityOptions())
+    majority = Majority(
+        ONE, ordering, channel, tmp_path, WORLD.now_ms, lambda: bytes(16), MajorityOptions(believes_503=has_ready_path)
+    )
     channel.agreement = majority.agreement
     troubles: list[Trouble] = []
     majority.on_rebuild = troubles.append
     for _ in range(2):
         majority.restart(0, 0, ALONE, SessionTable())
         majority.record(1, command(1), LOADING, majority.digest_of(LOADING), more=False)
-        majority.loading.believes_503 = True
+        majority.loading.had_time = True
     assert [(trouble.at, trouble.transient) for trouble in troubles] == [(1, True)]
     await until(lambda: majority.agreement.confirmed == 1)
 

@@ -15,14 +15,16 @@ from __future__ import annotations
 
 import msgspec
 
+from outlive.limits import RESPONSE_BODY_BYTES_MAX
 from outlive.protocols.problems import problem
 from outlive.types import Outcome
 
+_WHY = f"it broke off, was malformed, or was over {RESPONSE_BODY_BYTES_MAX >> 20} MiB (the replica's log says which)"
 BAD_UPSTREAM = problem(
     502,
     "bad_upstream",
     "The service gave no valid HTTP answer",
-    "it broke off, or was malformed or too large (the replica's log says which); a write may have had its effect",
+    f"{_WHY}; a write may have had its effect",
 )
 """The outcome where no success had begun, and of any call that is not ordered."""
 
@@ -33,7 +35,7 @@ _FIELD = b"Outlive-Service-Status: "
 def broken_off(status: int) -> Outcome:
     """Return the outcome of a command whose answer began with this status."""
     title = f"The service began to answer {status}, but gave no valid HTTP answer"
-    hint = "it broke off, or was malformed or too large (the replica's log says which); the request counts as executed"
+    hint = f"{_WHY}; the request counts as executed"
     outcome = problem(502, "bad_upstream", title, hint)
     return msgspec.structs.replace(outcome, head=b"%b%b%d\r\n" % (outcome.head, _FIELD, status))
 

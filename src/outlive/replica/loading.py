@@ -4,15 +4,15 @@ Copies that all load would agree on it. Clients would be told of failures that n
 at all replicas, even writes would be refused that clients know of. So such an answer is withheld, and the copy is
 rebuilt with a longer pause before its first command (`rebuilds`).
 
-    it is not loading if                              as told by
-    the service has a ready path, or is `contract`    `believes_503`, from the options and from `Recovery`
-    it got the longest pause before this command      `had_time`, from `Rebuilds`
-    the ledger has a 503 for the command              the agreement
-    503: it has served a command, or is not young     `has_served`; not if the answer may be forgotten
-    another 5xx: it is not young, or not `in_doubt`   that is, no earlier life may have had success with it
+    the first line that fits                                              it may be loading
+    it got the longest pause (`had_time`), or the ledger has a 503        no
+    503 for a success that a drop has given up                            yes, or that write would be lost too
+    an earlier life may have had success (`in_doubt`); not `contract`     if it is young, or says 503
+    it has a ready path, or is `contract` (`believes_503`)                no
+    anything else                                                         if it is young, and has only said 503
 
+A ready path does not count for a command in doubt: it may not cover all that the command needs, such as another server.
 A service is young for WARM_UP_SECONDS from its start, and the pause before its first command counts as well.
-A 503 for a success that a drop has given up gets all its tries in any case, or that write would be lost too.
 """
 
 from __future__ import annotations
@@ -55,9 +55,7 @@ class Loading:
             return False
         if answer == SAID_503 and agreement.is_given_up(index):
             return True
-        if self.believes_503:
-            return False
         is_young = self._loop.time() - self._started_at < limits.WARM_UP_SECONDS
-        if answer != SAID_503:
-            return is_young and in_doubt
-        return (is_young and not self.has_served) or agreement.may_have_forgotten(index)
+        if in_doubt and not agreement.in_contract_state:
+            return is_young or answer == SAID_503
+        return answer == SAID_503 and is_young and not (self.has_served or self.believes_503)
