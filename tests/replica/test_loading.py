@@ -12,6 +12,7 @@ from tests.replica.three import ONE, THREE, TWO, Three, digest_of
 
 from outlive import limits
 from outlive.ops.view import doubts
+from outlive.replica.answers import NOT_EXECUTED
 from outlive.replica.majority import REDIRECTED, Majority, MajorityOptions, Trouble
 from outlive.replica.sessions import SessionTable
 from outlive.types import Outcome
@@ -107,12 +108,14 @@ async def test_a_failure_of_what_may_have_succeeded_before_a_power_cut_is_named(
 
 async def test_a_redirect_after_a_power_cut_is_named_in_the_log(tmp_path: Path) -> None:
     """It may lead to the login page, where the first answer was a success."""
-    three = Three(tmp_path, 2)
+    three = Three(tmp_path, 4)
     three.views[ONE].close()
     (tmp_path / "r1" / "ledger").unlink()
     del three.views[ONE]
-    three.start(ONE, first_life=False).agreement.bound_forgotten(1)
+    three.start(ONE, first_life=False).agreement.bound_forgotten(3)
     with capture_logs() as logs:
-        for index in (1, 2):
-            three.answer(ONE, index, status=302)
+        three.answer(ONE, 1, status=302)
+        three.answer(ONE, 2, status=304)
+        three.views[ONE].record(3, command(3), Outcome(422, b"", b""), NOT_EXECUTED, more=False)
+        three.answer(ONE, 4, status=302)
     assert [(entry["event"], entry["index"]) for entry in logs] == [(REDIRECTED, 1)]

@@ -263,7 +263,7 @@ class Majority:
             retrial.take(index, command, answer)
         if command.method:
             self.loading.note_answer(index, answer)
-        forgotten = outcome.status >= 300 and self.agreement.may_have_forgotten(index)
+        forgotten = status_of(answer) >= 300 and self.agreement.may_have_forgotten(index)
         in_doubt = forgotten and is_failure(answer)
         if outcome.status >= 500 and self.loading.may_explain(index, answer, in_doubt=in_doubt):
             self._withhold(index, outcome.status)
@@ -273,7 +273,7 @@ class Majority:
         elif is_failure(answer) and self.agreement.is_given_up(index) and self._compared_at(index) > index:
             self._name_failure(index, command, outcome, "before a dead letter was dropped")
             self._new_failures.append((index, answer))
-        elif forgotten:  # a form is redirected either way, so this is no matter for `may_be_lost`
+        elif forgotten and outcome.status != 304:  # not for `may_be_lost`: a form is redirected either way
             log.warning(REDIRECTED, index=index, request=request_line(command.head), status=outcome.status)
         self.agreement.record(index, answer, more=more)
         self._keep_new_failures()
@@ -290,7 +290,8 @@ class Majority:
     def _withhold(self, index: Index, status: int) -> None:
         """Tell nobody of a 5xx that may come of loading, and have the copy rebuilt."""
         self.agreement.withhold(index)
-        when = "where it had succeeded" if self.agreement.is_given_up(index) else "soon after the start"
+        when = "where it may have succeeded" if self.agreement.may_have_forgotten(index) else "soon after the start"
+        when = "where it had succeeded" if self.agreement.is_given_up(index) else when
         self.on_rebuild(Trouble(index, f"{status} {when}", transient=True, status=status))
 
     def _prepare_for_crash(self, index: Index, answer: bytes) -> None:
