@@ -231,7 +231,7 @@ CALL_SECONDS = 5.0
 """Default time for one ordered call: past it at a majority of the copies, the command is set aside."""
 
 ANSWERED_CALL_FACTOR = 10
-"""A call gets so many times as long once another copy has answered its command: it is known to end then."""
+"""A call gets so many times as long once another copy has answered its command: it is known to finish then."""
 
 SERVICE_CALL_SECONDS_MAX = 30.0
 """Time for a call that stays off the log. It is given up then; a `contract` service is also restarted after a read."""

@@ -348,7 +348,7 @@ async def test_streams_do_not_keep_a_hanging_command_that_got_503_from_being_lef
         else:
             writer.write(http(b"", 503 if request.body == b"1" else 200))
 
-    copy.tiny.answer, copy.majority.loading.believes_503 = answer, True
+    copy.tiny.answer, copy.majority.loading.says_when_loaded = answer, True
     copy.recovery.had_other_work_since = lambda time: streamed_at > time
     copy.deliver(1, 2)
     copy.run()
@@ -415,7 +415,7 @@ async def test_in_a_pipeline_only_the_command_that_hangs_is_left_out() -> None:
     copy.run()
     try:
         await copy.ready(1)
-        copy.majority.loading.believes_503 = True
+        copy.majority.loading.says_when_loaded = True
         copy.deliver(2, 3)
         await copy.ready(3)
         await copy.process.kill()

@@ -66,7 +66,13 @@ async def test_refusals_after_a_power_cut_are_believed_only_if_they_last(
     ordering.deliver(batch_of(command(1)))
     channel = Echo(ordering)
     majority = Majority(
-        ONE, ordering, channel, tmp_path, WORLD.now_ms, lambda: bytes(16), MajorityOptions(believes_503=has_ready_path)
+        ONE,
+        ordering,
+        channel,
+        tmp_path,
+        WORLD.now_ms,
+        lambda: bytes(16),
+        MajorityOptions(says_when_loaded=has_ready_path),
     )
     channel.agreement = majority.agreement
     troubles: list[Trouble] = []

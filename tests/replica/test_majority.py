@@ -241,7 +241,7 @@ async def test_a_503_of_one_peer_earns_a_command_no_more_time(tmp_path: Path) ->
     three.answer(ONE, 2, status=503)
     view = three.views[TWO]
     await until(lambda: view.agreement.answered_by_peer(2))
-    assert [view.agreement.is_known_to_end(index) for index in (1, 2)] == [True, False]
+    assert [view.agreement.is_known_to_finish(index) for index in (1, 2)] == [True, False]
 
 
 async def test_a_copy_that_did_what_failed_at_the_others_knows_so_after_a_restart(tmp_path: Path) -> None:

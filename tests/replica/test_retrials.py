@@ -184,7 +184,7 @@ async def test_copies_are_held_to_what_they_answer_after_a_command_was_undone(un
 
 
 async def test_a_former_success_that_gets_503_after_a_drop_is_tried_again(undone: Three) -> None:
-    undone.views[ONE].loading.believes_503 = True
+    undone.views[ONE].loading.says_when_loaded = True
     execute_without_the_first(undone, ONE, 503)
     assert [(trouble.at, trouble.transient) for trouble in undone.troubles[ONE]] == [(2, True)]
 

@@ -206,7 +206,7 @@ async def test_a_503_is_believed_of_a_service_that_has_said_it_is_ready(drilled:
             await drilled.service.serve(request, writer)
 
     drilled.service.answer = busy_at_first
-    drilled.majority, drilled.errors = MajorityOptions(believes_503=True), {4: 503}
+    drilled.majority, drilled.errors = MajorityOptions(says_when_loaded=True), {4: 503}
     assert await drilled.report([number for number in ALL if number != 4]) == DrillReport("passed")
     assert len(drilled.process.lives) == 2
 

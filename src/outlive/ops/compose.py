@@ -264,7 +264,7 @@ def copy_options(config: SidecarConfig, *, first_life: bool) -> CopyOptions:
             noise=tuple(config.ignored_fields),
             places=places(config),
             first_life=first_life,
-            believes_503=bool(config.app.ready),
+            says_when_loaded=bool(config.app.ready),
         ),
         http=http_limits(config),
         state=config.state,

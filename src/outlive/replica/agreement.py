@@ -321,8 +321,8 @@ class Agreement:
         """Say whether a peer is past the command at `index`: it has answered it, or the command is set aside."""
         return index <= self.agreed or any(peer.told.last >= index for peer in self._peers.values())
 
-    def is_known_to_end(self, index: Index) -> bool:
-        """Say the same, unless the answer was 503: then the peer may not have looked at the command."""
+    def is_known_to_finish(self, index: Index) -> bool:
+        """Say whether a peer has answered a command. A 503 does not count: its service may not have looked at it."""
         only_503 = index > self.agreed and {*self.peers_answers(index)} == {SAID_503}
         return self.answered_by_peer(index) and not (only_503 or self.said_503(index))
 

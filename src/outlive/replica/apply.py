@@ -146,7 +146,7 @@ class Applier:
         majority.ahead.on_news = majority.rulings.on_news = self.advance
         majority.last_sent = lambda: self.last_sent
         # Without a command, the call is GET /last-index, which may wait for a write of the last service.
-        lane.patient = lambda: not self._sent or majority.agreement.is_known_to_end(self.current_index)
+        lane.patient = lambda: not self._sent or majority.agreement.is_known_to_finish(self.current_index)
         lane.lets_finish = True
         self._depth = depth
         self.running = False

@@ -350,11 +350,11 @@ class AnswerDesk:
         if (halt := self._applier.sessions.halt) is not None:
             executed = self._applier.sessions.has_forgotten_answer(request_id)  # it must not come under a new key
             return Reply(WINDOW_EXPIRED if executed else refusal_for(halt), 0, request_id)
-        if self._admission.too_late(self._ahead(), deadline - self._loop.time()):
+        if self._admission.too_late(self._backlog(), deadline - self._loop.time()):
             return Reply(TOO_SLOW, 0, request_id)
         return None
 
-    def _ahead(self) -> int:
+    def _backlog(self) -> int:
         """Return how many commands a new one would wait for, at least."""
         return max(self._log_end() - self._applier.applied, len(self._waiters))
 

@@ -8,7 +8,7 @@ rebuilt with a longer pause before its first command (`rebuilds`).
     it got the longest pause (`had_time`), or the ledger has a 503        no
     503 for a success that a drop has given up                            yes, or that write would be lost too
     an earlier life may have had success (`in_doubt`); not `contract`     if it is young, or says 503
-    it has a ready path, or is `contract` (`believes_503`)                no
+    it has a ready path, or is `contract` (`says_when_loaded`)            no
     anything else                                                         if it is young, and has only said 503
 
 A ready path does not count for a command in doubt: it may not cover all that the command needs, such as another server.
@@ -28,8 +28,8 @@ from outlive.types import Index
 class Loading:
     """What is known of whether one copy's service still loads."""
 
-    def __init__(self, agreement: Agreement, *, believes_503: bool) -> None:
-        self.believes_503 = believes_503
+    def __init__(self, agreement: Agreement, *, says_when_loaded: bool) -> None:
+        self.says_when_loaded = says_when_loaded
         """The service says itself when it has loaded."""
         self.had_time = False
         """It got the longest pause. That holds until the copy is ready: the next start may load again."""
@@ -58,4 +58,4 @@ class Loading:
         is_young = self._loop.time() - self._started_at < limits.WARM_UP_SECONDS
         if in_doubt and not agreement.in_contract_state:
             return is_young or answer == SAID_503
-        return answer == SAID_503 and is_young and not (self.has_served or self.believes_503)
+        return answer == SAID_503 and is_young and not (self.has_served or self.says_when_loaded)

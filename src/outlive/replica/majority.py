@@ -71,8 +71,8 @@ class MajorityOptions(NamedTuple):
     """Matches the directories in which copies run: each may name its own in its answers."""
     first_life: bool = False
     """This replica has never run before, so no earlier life of it has answered anything."""
-    believes_503: bool = False
-    """The service says at a ready path when it has loaded, so a 503 after that is meant for the command."""
+    says_when_loaded: bool = False
+    """The service has a ready path. As a rule, a 503 after that is meant for the command (see `loading`)."""
 
 
 Blame = Literal["copy", "request", "nobody"]
@@ -179,7 +179,7 @@ class Majority:
         """The last command for which `wrong` was set until its answer is heard."""
         self.may_hold: Index = FOR_EVER
         """The last command that a service which keeps its own state may have stored."""
-        self.loading = Loading(self.agreement, believes_503=options.believes_503)
+        self.loading = Loading(self.agreement, says_when_loaded=options.says_when_loaded)
         self.since_ms = 0
         """When the service was started, or its state was put in, by the clock that most replicas have."""
         self.last_set_aside: Letter | None = None
@@ -255,7 +255,11 @@ class Majority:
         return broke_off(self._ledger.get(index))
 
     def record(self, index: Index, command: Command, outcome: Outcome, answer: bytes, *, more: bool) -> None:
-        """Take this copy's answer at the next index, and its digest; `more` commands follow at once."""
+        """Take this copy's answer at the next index, and its digest; `more` commands follow at once.
+
+        `outcome` is what a client gets. `answer` has the service's own status: none if the command was not executed or
+        its answer is forgotten, and a success where that broke off.
+        """
         if index == self.last_call.call.index:
             self.last_call.write(SentCommand())
         self._hold_until_agreed(Answered(index, command, outcome))

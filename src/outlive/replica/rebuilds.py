@@ -58,7 +58,7 @@ class Rebuilds:
         why, counts = trouble.why, trouble.blame == "copy"
         if trouble.transient and self.pause < limits.LOADING_SECONDS_MAX:
             self._wait_longer(now)
-            why += (UNLESS if counts else "") + ("" if self._majority.loading.believes_503 else LOADING)
+            why += (UNLESS if counts else "") + ("" if self._majority.loading.says_when_loaded else LOADING)
         elif counts and self._is_one_too_many(trouble):
             if trouble.parts and (trouble.at, trouble.parts) == (self._last.at, self._last.parts):
                 self._repeated_at = trouble.at

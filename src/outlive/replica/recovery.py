@@ -78,7 +78,7 @@ class Recovery:
         """Tells whether the service is silent while it has no command."""
         self.on_ready: Callable[[bool], None] = lambda ready: None
         self.on_single_use: Callable[[], None] = lambda: None
-        """Told that a call has taken others down with its connection, so that each needs its own."""
+        """Told that a living service has lost a call with its connection, so that each call needs its own."""
         self.on_service_failed: Callable[[], None] = lambda: None
         """Told that the service hangs, or has ended while it had no new command: something else may be the cause."""
         self.had_other_work_since: Callable[[float], bool] = lambda time: False
@@ -110,7 +110,7 @@ class Recovery:
         applier.on_call_failed = self._failed.put_nowait
         self._majority.on_rebuild = self._on_difference
         self._majority.agreement.in_contract_state = mode == "contract"
-        self._majority.loading.believes_503 |= mode == "contract"  # it has told its last index, so it has loaded
+        self._majority.loading.says_when_loaded |= mode == "contract"  # it has told its last index, so it has loaded
 
     @property
     def state(self) -> State:

@@ -247,8 +247,8 @@ class Rulings:
             return False
         if self._loop.time() - self._held.began_at < limits.REST_SECONDS:
             return False  # if it ends now, the command before is to blame
-        # One that is known to end gets more time, so it need not wait for reads.
-        if self._agreement.is_known_to_end(index) or (self.is_due_for_trial(index) and not self.is_reading()):
+        # One that is known to finish gets more time, so it need not wait for reads.
+        if self._agreement.is_known_to_finish(index) or (self.is_due_for_trial(index) and not self.is_reading()):
             self._trying = index
             return True
         return False
