@@ -216,6 +216,8 @@ async def test_a_post_that_is_routed_as_a_read_hides_no_write(door: Door) -> Non
         (b"GET /%78/go/a", b"X-Script-Name: /x", 400),
         (b"POST /search/notes", b"SCRIPT_NAME: /search", 400),
         (b"PUT /x/state", b"SCRIPT_NAME: /x", 403),
+        (b"GET /a/b/go/a", b"SCRIPT_NAME: /a\r\nX-Script-Name: /b", 400),
+        (b"GET /a,b/go/a", b"X-Script-Name: /a\r\nX-Script-Name: b", 400),
         (b"GET /x/page", b"SCRIPT_NAME: /x", 200),
         (b"POST /x/notes", b"SCRIPT_NAME: /x", 200),
     ],

@@ -259,6 +259,8 @@ def _refuse(request: Request, route: Route) -> Outcome | None:
     reads = request.method in SAFE_METHODS or route.mode in (Mode.READ, Mode.STALE)
     if reads and _hides_a_write(request):
         return _bad_field("A field that overrides the method with an unsafe one is taken with an ordered POST alone.")
+    if not _PREFIXES.isdisjoint(values) and sum(name in _PREFIXES for _, name, _ in request.fields) > 1:
+        return _bad_field("Send one SCRIPT_NAME or X-Script-Name at most. Several may add up to any prefix.")
     if request.method == b"HEAD" and route.mode is Mode.ORDERED and "HEAD" not in map(str.upper, route.methods):
         return _ORDERED_HEAD
     if (reads or request.method == b"DELETE") and _REQUEST_LINE.match(request.body):
