@@ -11,15 +11,16 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 from tests.replica.copies import Copy, Mesh
-from tests.replica.parts import batch_of, command, no_room, until
+from tests.replica.parts import MemoryOrdering, batch_of, command, no_room, until
 
 from outlive import limits
 from outlive.errors import NetworkRefused
 from outlive.replica import drill
 from outlive.replica.difference import IDS, Difference
 from outlive.replica.download import Downloader
-from outlive.replica.drill import WORK, Drill, Parted, Stage, copied_errors, copied_log
+from outlive.replica.drill import LEADER_LEFT_OUT, WORK, Drill, Parted, Stage, copied_errors, copied_log
 from outlive.replica.stand_in import DrillReport
+from outlive.replica.transfer import Transfer
 from outlive.replica.transfer_messages import Offer
 from outlive.replica.trimming import Trimmer
 from outlive.storage.snapshots import Partial, Snapshot, SnapshotStore
@@ -145,6 +146,30 @@ async def test_followers_drill_for_all_by_the_snapshots_of_each_other(cluster: C
     await until(lambda: all(cluster.begins()))
     assert cluster.members[0].seen == [], "it leads"
     assert max(cluster.begins()) <= max(start for member in cluster.members for (_, start), *_ in member.seen)
+
+
+@pytest.mark.parametrize("comes", [True, False])
+async def test_a_leader_that_is_never_the_first_with_a_snapshot_is_waited_for(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, *, comes: bool
+) -> None:
+    """It holds no drills itself. The followers compared each other for ever, and its copy could part unseen."""
+    choose, compared = Transfer._choice_to_borrow, list[ReplicaId]()
+
+    def leader_is_late(transfer: Transfer) -> tuple[ReplicaId, Offer] | None:
+        choice = choose(transfer)
+        is_waited_for = comes and transfer._borrow_from
+        choice = None if choice and choice[0] == 1 and not is_waited_for else choice
+        compared.extend(choice[:1] if choice else ())
+        return choice
+
+    status = MemoryOrdering.status
+    monkeypatch.setattr(MemoryOrdering, "status", lambda ordering: status(ordering)._replace(leader="r1"))
+    monkeypatch.setattr(Transfer, "_choice_to_borrow", leader_is_late)
+    with capture_logs() as logs:
+        while ReplicaId(1) not in compared and LEADER_LEFT_OUT not in (line["event"] for line in logs):
+            assert len(cluster.log) < 8 * limits.DRILL_CHECKPOINTS * DISTANCE
+            await cluster.goes_on(DISTANCE)
+    assert (ReplicaId(1) in compared) == comes
 
 
 async def test_every_log_is_cut_at_the_very_snapshot_that_was_tried(cluster: Cluster) -> None:

@@ -80,7 +80,10 @@ OUTVOTED_HINT = (
     " what that request did"
 )
 NOBODY_EXECUTES = "the service is not up at any replica: if that lasts, the leader's log says why"
-NO_MAJORITY = "too many replicas have stopped: `outlive logs` says why; if their data is lost, `outlive members rescue`"
+NO_MAJORITY = (
+    "too many replicas have stopped: `outlive logs` says why; if their data is lost, `outlive stop`, and then"
+    " `outlive members rescue`"
+)
 _PLAIN_WIDTH = 10_000
 """Where no terminal is, a row is one line: scripts cut it up."""
 _NO_COLOUR = re.compile(r"\x1b(?!\[[0-9;]{0,99}m)(?:\[[0-?]*+[ -/]*+[@-~]?|\][^\x07\x1b]*+|\\|\(.)?")

@@ -10,6 +10,9 @@ equal. It takes place in a process of its own; here is decided when, and what fo
 
 Which replica it falls to is drawn, with the last proven snapshot as the seed, so that they agree without a word. Where
 two think that it is theirs, only time is lost. Where there can be no drills, every snapshot counts as proven.
+
+It never falls to the leader, whose copy is checked only as the peer. As a rule that is whoever offers a snapshot first.
+A slow leader never would, so now and then a drill waits for it.
 """
 
 from __future__ import annotations
@@ -40,6 +43,9 @@ WORK = "work"
 """A directory that holds what a drill is given, two snapshots and the log from the first on, and all that it makes."""
 _PART = ".log"
 _ERRORS = "server-errors.json"
+_WITHOUT_LEADER_MAX = 2
+"""After so many drills here in a row with other peers, the next one waits for the leader's snapshot."""
+LEADER_LEFT_OUT = "the leader's copy is not compared: its snapshot did not come in time"
 
 
 class Parted(NamedTuple):
@@ -109,6 +115,7 @@ class Drill:
         self._tried: Slot = 0
         self._put_off: Slot = 0
         """The last checkpoint when a drill could not take place, or was killed: the next one would be at once, too."""
+        self._without_leader = 0
         store.proven_slot = 0  # from now on the log is trimmed only as far as a drill has passed
 
     def statistics(self) -> DrillStatistics:
@@ -183,13 +190,27 @@ class Drill:
             if held := self._store.held:
                 start = next((snapshot for snapshot in held if snapshot.slot <= last), held[-1])  # or the oldest
                 self._store.in_drill = start.slot
-                if borrowed := self._transfer.borrow(start.slot):
+                if borrowed := self._transfer.borrow(start.slot, self._awaited_leader(last)):
+                    self._note_peer(borrowed.peer)
                     return start, borrowed.snapshot, borrowed.peer
                 own = [one for one in held if start.slot < one.slot <= self._ordering.status().point]
                 if own and self._ordering.membership.voters == (self._me,):
                     self._store.pin(own[-1].hash)
                     return start, own[-1], self._me
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
+
+    def _awaited_leader(self, last: Slot) -> ReplicaId | None:
+        """Return the leader if it has to be the peer. No log is cut meanwhile, so that ends before the next drill."""
+        waited = sum(slot > last for slot in self._taken)
+        if self._without_leader < _WITHOUT_LEADER_MAX or waited >= limits.DRILL_CHECKPOINTS - 1:
+            return None
+        return next((peer for peer in self._transfer.live() if f"r{peer}" == self._ordering.status().leader), None)
+
+    def _note_peer(self, peer: ReplicaId) -> None:
+        leader = self._ordering.status().leader
+        self._without_leader = 0 if leader in (f"r{peer}", f"r{self._me}") else self._without_leader + 1
+        if leader and self._without_leader > _WITHOUT_LEADER_MAX:
+            log.warning(LEADER_LEFT_OUT, leader=leader, hint="see its checkpoints, or take snapshots less often")
 
     # --- what --------------------------------------------------------------------------------------------------------
 

@@ -13,7 +13,7 @@ never enters the store, so this copy can't start from it.
     `_closes_gap`         a peer's log starts after the end of ours        the same; the newest only if `_is_stuck`
     `_saves_time`         it brings the copy back sooner than a replay     the trusted one, up to the proven slot
     `_allows_trimming`    the log may be cut there                         the proven one
-    `_choice_to_borrow`   a drill here waits for one to compare            the newest
+    `_choice_to_borrow`   a drill here waits for one to compare            the newest, maybe of one peer
 
 None is fetched that is doubted or banned here (`_is_sound`).
 """
@@ -124,6 +124,8 @@ class Transfer:
         """How far this replica was when it last looked, and when that had changed."""
         self._borrow_after: Slot | None = None
         """A drill waits for a peer's snapshot of a later slot."""
+        self._borrow_from: ReplicaId | None = None
+        """The peer that it waits for; None if any will do."""
         self._borrowed: Borrowed | None = None
         self._news = asyncio.Event()
         """It may be time to fetch something."""
@@ -160,11 +162,11 @@ class Transfer:
             self._came.clear()
             await self._came.wait()
 
-    def borrow(self, after: Slot) -> Borrowed | None:
+    def borrow(self, after: Slot, peer: ReplicaId | None) -> Borrowed | None:
         """Ask for a peer's snapshot of a later slot, and return it if it has come. Call `give_back` in any case."""
         if self._borrowed and self._borrowed.snapshot.slot <= after:
             self.give_back()
-        self._borrow_after = after
+        self._borrow_after, self._borrow_from = after, peer
         self._news.set()
         return self._borrowed
 
@@ -368,7 +370,8 @@ class Transfer:
     def _choice_to_borrow(self) -> tuple[ReplicaId, Offer] | None:
         if self._borrow_after is None or self._borrowed:
             return None
-        after, point, members = self._borrow_after, self._ordering.status().point, self._ordering.membership.members
+        after, point = self._borrow_after, self._ordering.status().point
+        members = self._ordering.membership.members if self._borrow_from is None else (self._borrow_from,)
         sound = ((peer, offer) for peer, offer in self._offers().items() if self._is_sound(offer))
         return self._newest((peer, offer) for peer, offer in sound if peer in members and after < offer.slot <= point)
 
