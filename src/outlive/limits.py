@@ -479,7 +479,7 @@ REPLAYED_ENTRY_BYTES = 10_000
 
 DRILL_CHECKPOINTS = 4
 """Checkpoints of one replica between two restore drills of the cluster. The log is kept from one to the next; a drill
-costs two starts of the service, and among three a third of the distance between two checkpoints, executed again."""
+costs two starts of the service, and as a rule less than the distance between two checkpoints, executed again."""
 
 DRILL_SILENCE_SECONDS_MAX = 300.0
 """A stand-in that gets no further for so long is given up: it has to start and to take its whole state meanwhile, on a

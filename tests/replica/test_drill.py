@@ -11,14 +11,15 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 from tests.replica.copies import Copy, Mesh
-from tests.replica.parts import MemoryOrdering, batch_of, command, no_room, until
+from tests.replica.parts import batch_of, command, no_room, until
 
 from outlive import limits
 from outlive.errors import NetworkRefused
+from outlive.ops.view import doubts
 from outlive.replica import drill
 from outlive.replica.difference import IDS, Difference
 from outlive.replica.download import Downloader
-from outlive.replica.drill import LEADER_LEFT_OUT, WORK, Drill, Parted, Stage, copied_errors, copied_log
+from outlive.replica.drill import WORK, Drill, Parted, Stage, copied_errors, copied_log
 from outlive.replica.stand_in import DrillReport
 from outlive.replica.transfer import Transfer
 from outlive.replica.transfer_messages import Offer
@@ -139,7 +140,7 @@ async def test_followers_drill_for_all_by_the_snapshots_of_each_other(cluster: C
     (((end, start), begin, last),) = first.seen
     assert begin == start + 1
     assert last >= end
-    assert first.drill.statistics() == ("passed", "", start, end)
+    assert first.drill.statistics() == ("passed", "", start, end, ())
     assert first.copy.transfer._choice_to_borrow() is None, "it does not fetch it again"
     assert [snapshot.index for snapshot in first.copy.store.held] == [start], "it never begins with the peer's"
     await cluster.goes_on((limits.DRILL_CHECKPOINTS + 1) * DISTANCE)
@@ -149,27 +150,29 @@ async def test_followers_drill_for_all_by_the_snapshots_of_each_other(cluster: C
 
 
 @pytest.mark.parametrize("comes", [True, False])
-async def test_a_leader_that_is_never_the_first_with_a_snapshot_is_waited_for(
+async def test_a_peer_that_is_never_the_first_with_a_snapshot_is_waited_for(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, *, comes: bool
 ) -> None:
-    """It holds no drills itself. The followers compared each other for ever, and its copy could part unseen."""
+    """The leader holds no drills. The followers compared each other for ever, and its copy could part unseen."""
     choose, compared = Transfer._choice_to_borrow, list[ReplicaId]()
 
     def leader_is_late(transfer: Transfer) -> tuple[ReplicaId, Offer] | None:
         choice = choose(transfer)
-        is_waited_for = comes and transfer._borrow_from
-        choice = None if choice and choice[0] == 1 and not is_waited_for else choice
+        if choice and choice[0] == 1 and not (comes and transfer._borrow_from):
+            return None
         compared.extend(choice[:1] if choice else ())
         return choice
 
-    status = MemoryOrdering.status
-    monkeypatch.setattr(MemoryOrdering, "status", lambda ordering: status(ordering)._replace(leader="r1"))
+    def warnings() -> list[str]:
+        drills = (member.drill.statistics()._asdict() for member in cluster.members)
+        return doubts([{"name": "", "snapshots": {"drill": one}} for one in drills])
+
     monkeypatch.setattr(Transfer, "_choice_to_borrow", leader_is_late)
-    with capture_logs() as logs:
-        while ReplicaId(1) not in compared and LEADER_LEFT_OUT not in (line["event"] for line in logs):
-            assert len(cluster.log) < 8 * limits.DRILL_CHECKPOINTS * DISTANCE
-            await cluster.goes_on(DISTANCE)
+    while ReplicaId(1) not in compared and not warnings():
+        assert len(cluster.log) < 8 * limits.DRILL_CHECKPOINTS * DISTANCE
+        await cluster.goes_on(DISTANCE)
     assert (ReplicaId(1) in compared) == comes
+    assert [line.startswith("a drill got no snapshot of r1 ") for line in warnings()] == [True] * (not comes)
 
 
 async def test_every_log_is_cut_at_the_very_snapshot_that_was_tried(cluster: Cluster) -> None:

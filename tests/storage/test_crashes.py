@@ -124,7 +124,7 @@ class TestAsync:
             writer.kill()
         marker = tmp_path / MARKER_NAME
         marker.write_bytes(re.sub(rb'"boot": "[^"]+"', b'"boot": "before"', marker.read_bytes()))
-        with pytest.raises(IdentityRefused, match="the machine went down before all votes were on disk"):
+        with pytest.raises(IdentityRefused, match="file system went down before all votes were on disk"):
             LmdbStore(tmp_path, IDENTITY, Mode.ASYNC)
 
     def test_a_clean_close_survives_it(self, tmp_path: Path) -> None:

@@ -200,6 +200,9 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     lines += [
         f"{row['name']} was outvoted at {row['outvoted']} - {OUTVOTED_HINT}" for row in rows if row.get("outvoted")
     ]
+    drills = ((row.get("snapshots") or {}).get("drill", {}) for row in rows)
+    for name in sorted({name for drill in drills for name in drill.get("not_compared", ())}):
+        lines.append(f"a drill got no snapshot of {name} in time, so it may part unseen - see its disk and its log")
     failures = {row["name"]: (row.get("snapshots") or {}).get("why_failed") for row in rows}
     for why in dict.fromkeys(filter(None, failures.values())):
         where = ", ".join(name for name in failures if failures[name] == why)

@@ -322,7 +322,7 @@ class Agreement:
         return index <= self.agreed or any(peer.told.last >= index for peer in self._peers.values())
 
     def is_known_to_finish(self, index: Index) -> bool:
-        """Say whether a peer has answered a command. A 503 does not count: its service may not have looked at it."""
+        """As `answered_by_peer`, but a 503 does not count: that service may not have looked at the command."""
         only_503 = index > self.agreed and {*self.peers_answers(index)} == {SAID_503}
         return self.answered_by_peer(index) and not (only_503 or self.said_503(index))
 

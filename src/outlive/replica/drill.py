@@ -11,8 +11,8 @@ equal. It takes place in a process of its own; here is decided when, and what fo
 Which replica it falls to is drawn, with the last proven snapshot as the seed, so that they agree without a word. Where
 two think that it is theirs, only time is lost. Where there can be no drills, every snapshot counts as proven.
 
-It never falls to the leader, whose copy is checked only as the peer. As a rule that is whoever offers a snapshot first.
-A slow leader never would, so now and then a drill waits for it.
+The leader holds no drills, nor does a replica with a full disk. Their copies are checked only as the peer. As a rule
+that is whoever offers a snapshot first, and some never would. So a drill waits for a peer that is overdue (`_overdue`).
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ import asyncio
 import errno
 import os
 import random
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -43,9 +44,7 @@ WORK = "work"
 """A directory that holds what a drill is given, two snapshots and the log from the first on, and all that it makes."""
 _PART = ".log"
 _ERRORS = "server-errors.json"
-_WITHOUT_LEADER_MAX = 2
-"""After so many drills here in a row with other peers, the next one waits for the leader's snapshot."""
-LEADER_LEFT_OUT = "the leader's copy is not compared: its snapshot did not come in time"
+NOT_COMPARED = "a copy is not compared: no snapshot of it came in time"
 
 
 class Parted(NamedTuple):
@@ -81,6 +80,8 @@ class DrillStatistics(NamedTuple):
     """The snapshot that the stand-in began with,"""
     compared: Index
     """and the one that its state was held beside."""
+    not_compared: tuple[str, ...] = ()
+    """Peers that a drill here has waited for in vain, and that none here has compared since."""
 
 
 class Drill:
@@ -115,12 +116,15 @@ class Drill:
         self._tried: Slot = 0
         self._put_off: Slot = 0
         """The last checkpoint when a drill could not take place, or was killed: the next one would be at once, too."""
-        self._without_leader = 0
+        self._passed_over: Counter[ReplicaId] = Counter()
+        """By peer, how many drills here in a row were with others."""
+        self._not_compared: set[ReplicaId] = set()
         store.proven_slot = 0  # from now on the log is trimmed only as far as a drill has passed
 
     def statistics(self) -> DrillStatistics:
         """Return what is known to operators."""
-        return self._statistics
+        voters = self._ordering.membership.voters
+        return self._statistics._replace(not_compared=tuple(f"r{one}" for one in voters if one in self._not_compared))
 
     @property
     def ended_badly(self) -> bool:
@@ -179,7 +183,7 @@ class Drill:
         ]
         return not able or random.Random(f"{self._store.proven_slot} {missed}").choice(able) == self._me
 
-    async def _pair(self, last: Slot) -> tuple[Snapshot, Snapshot, ReplicaId]:
+    async def _pair(self, last: Slot, overdue: ReplicaId | None) -> tuple[Snapshot, Snapshot, ReplicaId]:
         """Return the snapshot to begin with, one of a later slot (maybe of the same index), and whose that is.
 
         The first is this replica's of slot `last`. If that is gone or doubted, it is the nearest that is held.
@@ -190,8 +194,8 @@ class Drill:
             if held := self._store.held:
                 start = next((snapshot for snapshot in held if snapshot.slot <= last), held[-1])  # or the oldest
                 self._store.in_drill = start.slot
-                if borrowed := self._transfer.borrow(start.slot, self._awaited_leader(last)):
-                    self._note_peer(borrowed.peer)
+                source = overdue if self._is_worth_waiting(overdue, last) else None
+                if borrowed := self._transfer.borrow(start.slot, source):
                     return start, borrowed.snapshot, borrowed.peer
                 own = [one for one in held if start.slot < one.slot <= self._ordering.status().point]
                 if own and self._ordering.membership.voters == (self._me,):
@@ -199,25 +203,37 @@ class Drill:
                     return start, own[-1], self._me
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
 
-    def _awaited_leader(self, last: Slot) -> ReplicaId | None:
-        """Return the leader if it has to be the peer. No log is cut meanwhile, so that ends before the next drill."""
-        waited = sum(slot > last for slot in self._taken)
-        if self._without_leader < _WITHOUT_LEADER_MAX or waited >= limits.DRILL_CHECKPOINTS - 1:
-            return None
-        return next((peer for peer in self._transfer.live() if f"r{peer}" == self._ordering.status().leader), None)
+    def _peers(self) -> list[ReplicaId]:
+        """Return the other voters that are here."""
+        return [voter for voter in self._ordering.membership.voters if voter in self._transfer.live()]
 
-    def _note_peer(self, peer: ReplicaId) -> None:
-        leader = self._ordering.status().leader
-        self._without_leader = 0 if leader in (f"r{peer}", f"r{self._me}") else self._without_leader + 1
-        if leader and self._without_leader > _WITHOUT_LEADER_MAX:
-            log.warning(LEADER_LEFT_OUT, leader=leader, hint="see its checkpoints, or take snapshots less often")
+    def _overdue(self) -> ReplicaId | None:
+        """Return the peer that was passed over the longest, if each could have had its turn meanwhile."""
+        peers = self._peers()
+        longest = max(peers, key=self._passed_over.__getitem__, default=None)
+        return longest if longest and self._passed_over[longest] >= len(peers) else None
+
+    def _is_worth_waiting(self, peer: ReplicaId | None, last: Slot) -> bool:
+        """No log is cut meanwhile, so the wait ends before the next drill is due."""
+        return peer in self._peers() and sum(slot > last for slot in self._taken) < limits.DRILL_CHECKPOINTS - 1
+
+    def _count_turn(self, compared: ReplicaId, overdue: ReplicaId | None) -> None:
+        """A peer that was waited for in vain starts over, too. Else every drill would take that long."""
+        peers = self._peers()
+        self._passed_over.update(peers)
+        self._passed_over[compared] = 0
+        self._not_compared.discard(compared)
+        if overdue != compared and overdue in peers:
+            self._passed_over[overdue] = 0
+            self._not_compared.add(overdue)
+            log.warning(NOT_COMPARED, peer=f"r{overdue}", hint="see its disk and its checkpoints")
 
     # --- what --------------------------------------------------------------------------------------------------------
 
     async def _carry_out(self) -> None:
         """Raises Misuse or OSError if nothing can be concluded."""
-        bans, last = self._store.bans, self._taken[-1]
-        start, end, taken_by = await self._pair(last)
+        bans, last, overdue = self._store.bans, self._taken[-1], self._overdue()
+        start, end, taken_by = await self._pair(last, overdue)
         try:
             await self._lay_out(start, end)
             if not await self._copy_log(start.slot, self._ordering.status().point):
@@ -235,6 +251,7 @@ class Drill:
                 "it found a difference, but a peer's snapshot is of another version", "have all replicas run the same"
             )
         self._tried = max(start.slot, last)  # after an older `start`, the same drill would be due again at once
+        self._count_turn(taken_by, overdue)
         self._conclude(self.review(report, end), start, end, taken_by)
 
     async def _lay_out(self, start: Snapshot, end: Snapshot) -> None:

@@ -277,8 +277,8 @@ class Majority:
         elif is_failure(answer) and self.agreement.is_given_up(index) and self._compared_at(index) > index:
             self._name_failure(index, command, outcome, "before a dead letter was dropped")
             self._new_failures.append((index, answer))
-        elif forgotten and outcome.status != 304:  # not for `may_be_lost`: a form is redirected either way
-            log.warning(REDIRECTED, index=index, request=request_line(command.head), status=outcome.status)
+        elif forgotten and status_of(answer) != 304:  # not for `may_be_lost`: a form is redirected either way
+            log.warning(REDIRECTED, index=index, request=request_line(command.head), status=status_of(answer))
         self.agreement.record(index, answer, more=more)
         self._keep_new_failures()
         if self.agreement.in_contract_state:

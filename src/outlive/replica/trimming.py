@@ -4,7 +4,8 @@ The log is cut only at a snapshot that is here and is proven by a drill, and tha
 may be good for nothing, even if a later one was proven: its state may have been above the service's limit for a body.
 
 Another must be here that is no older, in case either is damaged. That leaves one to about six distances between
-checkpoints, and without drills one to two. Members that are heard hold it back to their own newest snapshot, so that a
+checkpoints (eight while a drill waits for a slow peer), and without drills one to two.
+Members that are heard hold it back to their own newest snapshot, so that a
 damaged record of theirs is still in somebody's log. Others hold nothing back, and may have to come back by a snapshot.
 
     nothing is cut while                                  as told by           even if the disk is low
