@@ -211,6 +211,10 @@ def test_no_plain_stop_ends_the_copies_once_a_drill_shows_that_a_cut_log_held_mo
     eventually(lambda: all(one["snapshots_suspected"] for one in statuses(noted.cluster)), 30, "all know of it")
     refused = subprocess.run(stop, capture_output=True, text=True, check=False, timeout=30)
     assert (refused.returncode, "a stop would lose it" in refused.stderr) == (2, True)
+    noted.cluster.process.send_signal(signal.SIGINT)
+    eventually(lambda: "then press Ctrl-C again" in noted.cluster.log(), 10, "the first Ctrl-C only warns")
+    noted.cluster.process.send_signal(signal.SIGINT)
+    assert noted.cluster.process.wait(30) == 0
 
 
 def test_no_plain_drop_or_stop_ends_the_last_copies_that_hold_what_the_export_forgets(clusters: Clusters) -> None:

@@ -253,15 +253,27 @@ def test_no_index_of_an_uploaded_database_is_computed(pair: Pair, made_by: str) 
     assert [found.at for found in pair.of_directories()] == ["the number of its rows"]
 
 
-def test_a_damaged_index_is_a_difference(pair: Pair) -> None:
-    """It hides a row from the service. A deploy took the copies for equal, and handed this one's state to all."""
+def damage_an_index(pair: Pair, views: int = 0) -> None:
     for place in pair.places:
         with closing(sqlite3.connect(place / "app.db")) as database:
             database.executescript("CREATE TABLE users (name UNIQUE, paid); INSERT INTO users VALUES ('alice', 1)")
+            database.executescript(f"BEGIN; {''.join(f'CREATE VIEW v{n} AS SELECT 1;' for n in range(views))} COMMIT")
     file = pair.places[0] / "app.db"
     file.write_bytes(b"alicd".join(file.read_bytes().rsplit(b"alice", 1)))
+
+
+@pytest.mark.parametrize("views", [0, 990])
+def test_a_damaged_index_is_a_difference(pair: Pair, views: int) -> None:
+    """It hides a row from the service. A deploy took the copies for equal, and handed this one's state to all."""
+    damage_an_index(pair, views)
     (found,) = pair.of_directories()
     assert (found.where, found.cause) == ("app.db, table users", "a damaged file")
+
+
+def test_a_huge_schema_gets_no_integrity_check(pair: Pair) -> None:
+    """Its time grows with the square of the schema, so an uploaded database could hold up every drill."""
+    damage_an_index(pair, views=1000)
+    assert not pair.of_directories()
 
 
 def test_a_collation_of_the_service_is_no_damage(pair: Pair) -> None:
