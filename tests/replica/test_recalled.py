@@ -71,7 +71,7 @@ async def test_a_copy_that_has_stored_what_peers_say_is_set_aside_is_marked_at_o
     late.agreement.in_contract_state, three.orderings[THREE].heard = True, 1
     for me in (ONE, TWO):
         three.views[me].rulings.report(1, "ended")
-    await until(lambda: late.agreement.was_set_aside(1))
+    await until(lambda: late.agreement.was_not_executed(1))
     late.record(1, command(1), OUTCOME_FORGOTTEN, UNKNOWN, more=False)
     assert [(trouble.at, trouble.why) for trouble in three.troubles[THREE]] == [(1, SET_ASIDE)]
 

@@ -426,7 +426,7 @@ async def test_a_report_is_let_go_only_once_the_disk_knows_what_came_of_it(
     three.views.pop(ONE).close()
     ledger.write_bytes(durable[-1])
     del three.log[3:]
-    assert three.start(ONE, first_life=False).agreement.was_set_aside(1)
+    assert three.start(ONE, first_life=False).agreement.was_not_executed(1)
 
 
 async def test_who_may_have_answered_in_an_earlier_life_reports_nothing_and_an_operator_decides(

@@ -234,8 +234,8 @@ class Agreement:
         """Say whether the ledger tells that a command was executed."""
         return self._ledger.get(index) not in (NOT_EXECUTED, UNKNOWN)
 
-    def was_set_aside(self, index: Index) -> bool:
-        """Say whether the ledger tells that a command was not executed."""
+    def was_not_executed(self, index: Index) -> bool:
+        """Say whether the ledger tells so: it is a command that was set aside, a repeat, or a note."""
         return self._ledger.get(index) == NOT_EXECUTED
 
     def refuse_if_answered(self, index: Index) -> None:
@@ -396,7 +396,7 @@ class Agreement:
 
     @property
     def _may_tell(self) -> Index:
-        """The last answer that may count. None that is not agreed does while a failure has not reached the disk."""
+        """The last answer that may count. While a 5xx is on its way to the disk, only agreed answers do."""
         return self.agreed if self._ledger.urgent else self._ledger.last
 
     def _flush_soon(self, *, more: bool) -> None:

@@ -379,7 +379,7 @@ class AnswerDesk:
         if session.fingerprint != fingerprint:
             return Reply(KEY_REUSED, session.index, request_id)
         self._replayed += 1
-        was_halted = is_halt(session.outcome) and self._agreement.was_set_aside(session.index)
+        was_halted = is_halt(session.outcome) and self._agreement.was_not_executed(session.index)
         is_over = was_halted and self._applier.sessions.halt is None
         return Reply(OLD_HALT if is_over else session.outcome, session.index, request_id, replayed=True)
 

@@ -400,7 +400,7 @@ class Majority:
             transient=may_be_transient(agreed, ours),
             status=client_status(ours),
             # The old statuses after a request that an operator took back are gone, so any difference may be a loss.
-            undone=is_undone(agreed, ours, parts) or self.rulings.is_operator_set_aside(index),
+            undone=is_undone(agreed, ours, parts) or self.rulings.is_set_aside_note(index),
             parts=parts,
         )
         if command is not None:
@@ -443,7 +443,7 @@ class Majority:
 
     def disown_state(self, last: Index, differing: str, equal_until: Index) -> None:
         """The same, if a drill has found that copies hold different states after the command at `last`."""
-        while self.agreement.was_set_aside(last):
+        while self.agreement.was_not_executed(last):
             last -= 1  # that one changed nothing, and its own letter would be overwritten, or its drop taken for ours
         self.rulings.disown(Unrepeatable(self._me, last, b"", differing, equal_until=equal_until))
 
@@ -481,7 +481,7 @@ class Majority:
         UNKNOWN           may have, if an earlier life ended between the command and the ruling
         """
         ended_between = index <= self.recalled.until < self.ahead.known
-        return self.agreement.has_answer(index) or (ended_between and not self.agreement.was_set_aside(index))
+        return self.agreement.has_answer(index) or (ended_between and not self.agreement.was_not_executed(index))
 
     def _on_retrial(self, first: Index, last: Index) -> None:
         if first <= self.ahead.trimmed:

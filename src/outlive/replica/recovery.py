@@ -220,7 +220,7 @@ class Recovery:
         `overtaken`       is sent again, if not held    no           counts
         `failing`         see `_unbearable_failure`     if it ended  is distrusted if it lives
         `hanging`         is sent again                 no           is distrusted
-        `catching_up`     there was only a no-op        goes on      does not come up: see `_catch_up`
+        `catching_up`     there was only a no-op        goes on      plays no part: see `_catch_up`
         `dying`           is a suspect, unless agreed   may begin    counts
 
         `_distrust_index` has the two exceptions to that distrust. Nothing is awaited between `_why_not_replay` and

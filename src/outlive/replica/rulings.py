@@ -228,7 +228,7 @@ class Rulings:
         """Say whether a service that has executed the log up to `last` may hold what came of old answers."""
         return any(retrial.first <= last < retrial.at for retrial in self.retrials.values())
 
-    def is_operator_set_aside(self, at: Index) -> bool:
+    def is_set_aside_note(self, at: Index) -> bool:
         """Say whether the note at index `at` is one by which an operator sets a command aside."""
         return at in self._set_aside_notes
 
@@ -246,7 +246,7 @@ class Rulings:
         if index in self._mine or index in self._cannot_report:
             return False
         if self._loop.time() - self._held.began_at < limits.REST_SECONDS:
-            return False  # if it ends now, the command before is to blame
+            return False  # if it ends now, this command is not to blame
         # One that is known to finish gets more time, so it need not wait for reads.
         if self._agreement.is_known_to_finish(index) or (self.is_due_for_trial(index) and not self.is_reading()):
             self._trying = index
@@ -485,7 +485,7 @@ class Rulings:
 
     def _fail_retrial(self, at: Index) -> None:
         """Refuse writes, since copies differ in their answer to an operator's note: all that they answered anew."""
-        if self.is_operator_set_aside(at):
+        if self.is_set_aside_note(at):
             self._set_aside(Ruling(at, "differs", IN_A_REPLAY, self.retrials[at].first))
         else:
             ruling = self.halts.reinstate(at)
@@ -502,7 +502,7 @@ class Rulings:
         self._suspects.pop(ruling.blamed, None)
         if self.fatal is not None and self.fatal.index == ruling.blamed:
             self.fatal = None
-        if not self._agreement.was_set_aside(ruling.blamed):  # each new sidecar reads the log again
+        if not self._agreement.was_not_executed(ruling.blamed):  # each new sidecar reads the log again
             log.error("command is set aside", index=ruling.blamed, cause=ruling.cause, differing=ruling.differing)
         self.on_ruled(ruling.blamed)
 
