@@ -348,6 +348,17 @@ def test_no_deploy_rests_on_a_snapshot_that_is_known_to_leave_state_out(tmp_path
     assert directory.admit(cluster, two, ignored=["GET /a"]).versions == [two]
 
 
+def test_a_deploy_leaves_no_other_snapshot_to_fall_back_on(tmp_path: Path) -> None:
+    """The second version has mended the export, and taken no write. So both snapshots are of the same slot."""
+    directory, two = RunDirectory(tmp_path), Version(["two"], {})
+    cluster = directory.admit(with_a_snapshot(directory, Version(["one"], {})), two, keep_log=True)
+    (replica,) = directory.stopped(cluster)
+    snapshots = SnapshotStore(replica.directory / "snapshots", cluster.cluster)
+    mended = made(snapshots, 1, b"all of the state", cluster=cluster.cluster, version=two.digest)
+    directory.admit(cluster, Version(["three"], {}))
+    assert [snapshot.hash for snapshot in replica.held()] == [mended.hash]
+
+
 def test_no_deploy_hands_on_a_lacking_snapshot_because_the_first_replica_has_a_mended_one(tmp_path: Path) -> None:
     directory, mended = RunDirectory(tmp_path), Version(["mended"], {})
     cluster = directory.admit(directory.cluster(3, "sync", "raft"), mended)

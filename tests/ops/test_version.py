@@ -130,9 +130,9 @@ def test_no_replica_is_left_without_a_snapshot(tmp_path: Path, monkeypatch: pyte
     with monkeypatch.context() as broken:
         broken.setattr("outlive.ops.version.fsync_path", interrupt)
         with pytest.raises(KeyboardInterrupt):
-            other.take_snapshot_of(one)
+            other.keep_only_snapshot_of(one)
     assert requests_at_stake(replicas.all) == 0
-    other.take_snapshot_of(one)
+    other.keep_only_snapshot_of(one)
     taken, held = other.snapshot(), one.snapshot()
     assert taken
     assert held

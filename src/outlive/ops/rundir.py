@@ -429,8 +429,7 @@ class RunDirectory:
             self.warnings += [_replaced(replica, source, where, self.kept) for replica, where in parted.items()]
             _move_own_state(replicas if self._earlier_version(cluster) else [*parted], self.kept)
             for replica in replicas:
-                if replica != source:
-                    replica.take_snapshot_of(source)
+                replica.keep_only_snapshot_of(source)
             for replica in replicas:
                 replica.drop_log()
 

@@ -146,13 +146,14 @@ class Stopped(NamedTuple):
         with self._store() as store:
             return store.recover().base.slot
 
-    def take_snapshot_of(self, other: Stopped) -> None:
-        """Begin with what the other one holds: copies that had parted would stay so, with no log to tell.
+    def keep_only_snapshot_of(self, source: Stopped) -> None:
+        """Begin with the newest snapshot of `source`: copies that had parted would stay so, with no log to tell.
 
+        The source loses its others too. It would fall back on one of the same slot, which may lack state.
         What is here goes only once that is on the disk: if this is broken off, the next start has to find a snapshot.
         """
-        if snapshot := other.snapshot():
-            taken = self.add_snapshot(snapshot)
+        if snapshot := source.snapshot():
+            taken = snapshot.path if source == self else self.add_snapshot(snapshot)
             for needless in set(taken.parent.iterdir()) - {taken}:
                 needless.unlink()
 
