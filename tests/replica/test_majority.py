@@ -240,7 +240,7 @@ async def test_a_503_of_one_peer_earns_a_command_no_more_time(tmp_path: Path) ->
     three.answer(ONE, 1)
     three.answer(ONE, 2, status=503)
     view = three.views[TWO]
-    await until(lambda: view.agreement.answered_by_peer(2))
+    await until(lambda: view.agreement.is_peer_past(2))
     assert [view.agreement.is_known_to_finish(index) for index in (1, 2)] == [True, False]
 
 

@@ -288,7 +288,7 @@ async def test_a_slow_command_that_the_others_have_answered_meanwhile_is_waited_
 ) -> None:
     monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 0.3)
     agreement, answered = copy.majority.agreement, asyncio.Event()
-    monkeypatch.setattr(agreement, "answered_by_peer", lambda index: index <= agreement.agreed or answered.is_set())
+    monkeypatch.setattr(agreement, "is_peer_past", lambda index: index <= agreement.agreed or answered.is_set())
 
     async def dawdle(request: Request, writer: asyncio.StreamWriter) -> None:
         answered.set()

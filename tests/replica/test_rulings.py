@@ -59,7 +59,7 @@ async def test_a_suspect_that_a_peer_answered_with_503_waits_for_reads(three: Th
     three.answer(ONE, 1)  # it has loaded
     view.rulings.failed(2, "ended")
     three.answer(ONE, 2, status=503)
-    await until(lambda: view.agreement.answered_by_peer(2))
+    await until(lambda: view.agreement.is_peer_past(2))
     view.rulings.is_reading = lambda: True
     assert [view.rulings.admit(index) for index in (1, 2)] == [True, False]
     view.rulings.is_reading = lambda: False
@@ -145,7 +145,7 @@ async def test_a_copy_tries_what_one_peer_has_answered_though_another_has_report
         rulings.failed(1, "ended")
     await until(lambda: one.admit(1))
     three.answer(ONE, 1)
-    await until(lambda: two.admit(1) and three.views[THREE].agreement.answered_by_peer(1))
+    await until(lambda: two.admit(1) and three.views[THREE].agreement.is_peer_past(1))
     two.failed(1, "ended")
     await until(lambda: third.reported(1).get(TWO) == b"")
     if fails_late:
@@ -237,7 +237,7 @@ async def test_one_copys_report_sets_nothing_aside(three: Three) -> None:
 async def test_a_command_that_is_only_slow_here_gets_more_time(three: Three) -> None:
     three.answer(ONE, 1)
     rulings = three.views[THREE].rulings
-    await until(lambda: three.views[THREE].agreement.answered_by_peer(1))
+    await until(lambda: three.views[THREE].agreement.is_peer_past(1))
     rulings.failed(1, "silent")
     assert rulings.admit(1)
     rulings.failed(1, "silent")

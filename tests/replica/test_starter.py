@@ -187,7 +187,7 @@ async def test_a_service_that_stores_commands_and_ends_is_not_made_to_wait_ever_
 
 def hear_of_an_answer(copy: Copy) -> None:
     agreement, copy.recovery.starter.can_be_emptied = copy.majority.agreement, lambda: True
-    agreement.answered_by_peer = lambda index: True  # type: ignore[method-assign]  # there is no peer here
+    agreement.is_peer_past = lambda index: True  # type: ignore[method-assign]  # there is no peer here
     agreement.peers_answers = lambda index: [AnswerDigest()(Outcome(200, b"", b"2"))]  # type: ignore[method-assign]
 
 

@@ -317,14 +317,14 @@ class Agreement:
 
     # --- peers -------------------------------------------------------------------------------------------------------
 
-    def answered_by_peer(self, index: Index) -> bool:
+    def is_peer_past(self, index: Index) -> bool:
         """Say whether a peer is past the command at `index`: it has answered it, or the command is set aside."""
         return index <= self.agreed or any(peer.told.last >= index for peer in self._peers.values())
 
     def is_known_to_finish(self, index: Index) -> bool:
-        """As `answered_by_peer`, but a 503 does not count: that service may not have looked at the command."""
+        """As `is_peer_past`, but a 503 does not count: that service may not have looked at the command."""
         only_503 = index > self.agreed and {*self.peers_answers(index)} == {SAID_503}
-        return self.answered_by_peer(index) and not (only_503 or self.said_503(index))
+        return self.is_peer_past(index) and not (only_503 or self.said_503(index))
 
     def peers_answers(self, index: Index) -> list[bytes]:
         """Return what peers have told of a command that is not agreed, if they know their answer."""

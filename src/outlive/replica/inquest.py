@@ -5,14 +5,16 @@ commands, so the last one is seldom to blame, and most often none is: somebody k
 ends by itself whatever it is sent. To drop a command undoes what a client was told, so nothing less than certainty will
 do. Only a rest gives that, a time in which the service is sent nothing:
 
-    noted       it ended, and what it had answered shortly before is in question
-    suspected   it ended again, with some of the same commands in question: it rests after the last of them. Most often
-                it lives, and all are cleared
+    noted       it ended, and what it had answered shortly before is *under inquest*
+    repeated    it ended again, soon after some of the same commands: it rests after the last of them. Most often it
+                lives, and all are cleared
     halved      it did not: it rests after the middle one, and so on, until one command is left
     no-op       in place of that command it is sent a request that asks for nothing. A service that ends after so many
                 requests ends now. One that lives is rebuilt, since a handler may have taken the no-op for a write
-    tried       it rests before that command, ever longer, in case it ends after some time. If it lives until it gets
+    tested      it rests before that command, ever longer, in case it ends after some time. If it lives until it gets
                 the command, and ends then, DEATHS_MAX times in a row, that command is to blame
+
+A command under inquest is no suspect (see `rulings`). Nothing here sets it aside: only an operator may.
 """
 
 from __future__ import annotations
@@ -55,18 +57,18 @@ class Inquest:
         self._pool = pool
         self._loop = asyncio.get_running_loop()
         self._cleared = self._last = 0
-        """In question are the commands after `_cleared`, up to `_last`."""
+        """The commands after `_cleared`, up to `_last`, are under inquest."""
         self._ends = 0
-        """How many lives in a row have ended with those in question: 1 is noted, 2 suspected, more is halved.
+        """How many lives in a row have ended soon after those: 1 is noted, 2 repeated, more is halved.
 
-        Once one command is left, the service gets a no-op, and then that command is tried.
+        Once one command is left, the service gets a no-op, and then that command is tested.
         """
         self._no_op_at: Index = 0
         """The command in whose place the service has outlived a no-op."""
-        self._tried = 0
-        """How often the service outlived a trial of `_cleared`, and not `_last`, the only one that is left."""
+        self._deaths = 0
+        """How often the service outlived a rest before `_last`, the only one that is left, and ended after it."""
         self._command: Command | None = None
-        """The one at `_last`, once it is tried."""
+        """The one at `_last`, once it is tested."""
         self._answered: deque[Index] = deque([0])
         """How far the service got, from a moment ago until now."""
 
@@ -77,7 +79,7 @@ class Inquest:
 
     @property
     def _is_narrowing(self) -> bool:
-        """Whether it has ended in a rest, too: the commands in question are halved, and the last one is tried."""
+        """Whether it has ended in a rest, too: the commands are halved, and the last one is tested."""
         return self._ends > 2
 
     def begin(self) -> None:
@@ -100,7 +102,7 @@ class Inquest:
         cleared, last = max(self._cleared, since), min(self._last, sent)
         if cleared < last:
             if self._last - self._cleared == 1 and self._is_narrowing:
-                self._tried = min(self._tried + 1, limits.DEATHS_MAX)
+                self._deaths = min(self._deaths + 1, limits.DEATHS_MAX)
             self._cleared, self._last, self._ends = cleared, last, self._ends + 1
             self._tell()
         elif self.open:
@@ -108,7 +110,7 @@ class Inquest:
             self._close()
         else:
             self._cleared, self._last = since, sent
-            self._ends = 1 if since < sent else 0  # a service that had been idle leaves nothing in question
+            self._ends = 1 if since < sent else 0  # a service that had been idle leaves nothing to look into
 
     async def go_on(self) -> None:
         """Have the service outlive one more rest. If it ends, that is told to `service_ended`."""
@@ -122,7 +124,7 @@ class Inquest:
         if self._is_narrowing and self._last - self._cleared > 1:
             index = (self._cleared + self._last) // 2
         elif self._is_narrowing:
-            await self._rest(self._cleared, limits.REST_SECONDS * 2**self._tried)
+            await self._rest(self._cleared, limits.REST_SECONDS * 2**self._deaths)
             if self._no_op_at != self._last:
                 await self._send_no_op()
                 return
@@ -147,11 +149,11 @@ class Inquest:
             await asyncio.sleep(limits.SWEEP_SECONDS)
 
     def _is_dropped(self) -> bool:
-        """Say whether a single command is left in question, and that one is set aside."""
+        """Say whether a single command is left under inquest, and that one is set aside."""
         return self._last - self._cleared == 1 and self._rulings.of(self._last) is not None
 
     def _tell(self) -> None:
-        if self._tried == limits.DEATHS_MAX and self._command is not None:
+        if self._deaths == limits.DEATHS_MAX and self._command is not None:
             self._rulings.fatal = letter(self._last, self._command, "ends later")
             hint = GUILTY_HINT % self._last
             log.error("the service ends soon after a command, each time", index=self._last, hint=hint)
@@ -159,7 +161,7 @@ class Inquest:
             log.warning("the service may end because of a command", first=self._cleared + 1, last=self._last)
 
     def _close(self) -> None:
-        """Nothing is in question any more."""
-        self._cleared = self._last = self._ends = self._no_op_at = self._tried = 0
+        """Nothing is under inquest any more."""
+        self._cleared = self._last = self._ends = self._no_op_at = self._deaths = 0
         self._rulings.fatal = None
         self._applier.until = FOR_EVER

@@ -10,11 +10,11 @@ Five parts keep count of cycles that come to nothing:
 
     `Recheck`       the starts after a difference; it may keep the next difference from `Rebuilds`
     `Rebuilds`      differences in a row, and the time that a service gets to load
-    `Inquest`       ends with the same commands in question
+    `Inquest`       ends soon after the same commands
     `Restorer`      starts from one snapshot; not those lost to a request (`_blame_request`), or to loading
     the service     the pause before its next start; not longer for what a request is to blame for
 
-Starts that an inquest's trial ends do count against the snapshot. A faulty restore may be why the command is fatal, and
+Starts that end in an inquest do count against the snapshot. A faulty restore may be why the command is fatal, and
 an earlier start then spares the operator dropping an answered write.
 
 Readiness also ends while the copy lags too far behind, so that clients are not made to wait for it; the cluster does
@@ -393,7 +393,7 @@ class Recovery:
         if self.heartbeat is not None and self.heartbeat.silent:
             return True
         index, since = self._applier.current_index, self._lane.waiting_seconds
-        return since > limits.STALL_SECONDS_MAX and self._majority.agreement.answered_by_peer(index)
+        return since > limits.STALL_SECONDS_MAX and self._majority.agreement.is_peer_past(index)
 
     async def _unbearable_failure(self, began_at: float) -> str:
         """Judge failed calls; return why the service must be rebuilt, once one can't be settled otherwise.
@@ -411,7 +411,7 @@ class Recovery:
         while True:
             failed = await self._failed.get()
             if failed.fate is Fate.NOT_SENT:  # a service that shuts down stops listening first
-                self._applier.stop()  # it never saw this command, so only earlier ones are in question
+                self._applier.stop()  # it never saw this command, so only earlier ones may be to blame
                 self._note_end()
                 return failed.why
             if failed.fate is Fate.SILENT:

@@ -166,7 +166,7 @@ class Rulings:
         """Another service executes the log, from where `sessions` stands: before a suspect, it has to rest anew.
 
         The wait until a command is `undecided` starts over, too. That does not put it off for ever: after a failed
-        trial the copy stands before the command, and is not rebuilt again. Only one that has answered the command
+        trial the copy is rebuilt once more, and then stands before the command. Only one that has answered it
         before keeps trying, for its answer still counts.
         """
         self._held = self._next = _Since(0, 0.0)
@@ -257,7 +257,7 @@ class Rulings:
         """Say whether it is this copy's turn to try a suspect. Its service gets no reads meanwhile."""
         if index not in self._suspects or index in self._mine or index in self._cannot_report:
             return False
-        return self._is_my_turn(index) or self._agreement.answered_by_peer(index)
+        return self._is_my_turn(index) or self._agreement.is_peer_past(index)
 
     def is_in_question(self, index: Index) -> bool:
         """Say whether a command is a suspect, or has a disputed answer. Then it has to go to the service alone."""
@@ -283,7 +283,8 @@ class Rulings:
 
         `alone` says that it had nothing else to do, and `tried` that this was its trial under the last sidecar.
         """
-        tried, self._trying = tried or first == self._trying, 0
+        tried = tried or first == self._trying
+        self._trying = 0
         if first > self._agreement.agreed:
             # It may have been one after that. Tried alone, this one gets through, and then the next is first.
             self._suspects[first] = cause
@@ -295,7 +296,7 @@ class Rulings:
 
         Never if a peer has answered it. Then it can be executed, and this copy's answer may make the majority.
         """
-        return (hung or b"" in self.reported(index).values()) and not self._agreement.answered_by_peer(index)
+        return (hung or b"" in self.reported(index).values()) and not self._agreement.is_peer_past(index)
 
     def report(self, index: Index, cause: Cause, parts: dict[str, bytes] | None = None) -> None:
         """Commit this replica about a command that is not agreed, if it knows how it answered that.
