@@ -156,6 +156,7 @@ class Stopped(NamedTuple):
             taken = snapshot.path if source == self else self.add_snapshot(snapshot)
             for needless in set(taken.parent.iterdir()) - {taken}:
                 needless.unlink()
+            fsync_path(taken.parent)
 
     def add_snapshot(self, snapshot: Snapshot) -> Path:
         """Copy another replica's snapshot here, durably, and return its new path."""

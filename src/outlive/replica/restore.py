@@ -129,7 +129,7 @@ class Restorer:
         self._failure = ""
         self._failed_at: Slot = 0
         self._failed_versions: set[str] = set()
-        """Those that took the snapshots which are given up."""
+        """Those that took the snapshots which were given up."""
         self._restored: Snapshot | None = None
         """What the present service was given."""
         self._detour: _Detour | None = None
@@ -213,7 +213,6 @@ class Restorer:
         """Try the snapshots again that were given up, for they are all there is. False if none was."""
         any_given_up = self._store.reconsider()
         self._all_failed |= any_given_up
-        self._failed_versions.clear()
         return any_given_up
 
     async def restore(self, snapshot: Snapshot) -> None:
@@ -224,7 +223,7 @@ class Restorer:
         self._restores[snapshot.hash] += 1
         if self._restores[snapshot.hash] > limits.RESTORES_MAX:
             del self._restores[snapshot.hash]
-            self._pass_over(snapshot)
+            self._store.doubt(snapshot)
             what = f"snapshot {snapshot.index} was restored {limits.RESTORES_MAX} times, and the copy never got ready"
             raise RestoreFailed(f"{what}: the cause may lie elsewhere (see above), but an earlier start is tried, too")
         loop = asyncio.get_running_loop()
@@ -243,19 +242,16 @@ class Restorer:
 
         the first line that fits                                   what follows
         there is no doubt                                          it serves
-        the doubt is not certain, and there is no better start     it serves, `unconfirmed`
+        the doubt is not certain, and there is no earlier start    it serves, `unconfirmed`
         another version took it, and is known to leave state out   PassedOver
         another version took it, and an own one is before it       PassedOver, `rolled_back`
         any other doubt                                            a `failure`
-
-        A better start is an earlier one, or a later version's failed snapshot if this one is known to leave state out.
         """
         taken_by = snapshot.manifest.version
         doubt = await self._doubt_about(snapshot)
         if doubt is not None:
             _refuse_if_put_aside(snapshot)
-            is_outdone = doubt.lacking and taken_by != self.version and self._failed_versions - {taken_by}
-            if doubt.certain or is_outdone or self._can_start_before(snapshot, lacking=doubt.lacking):
+            if doubt.certain or self._can_start_before(snapshot, lacking=doubt.lacking):
                 self._refuse(snapshot, doubt)
         skips_a_version = taken_by != self.version and self._failed_versions - {self.version, taken_by}
         self.unconfirmed = doubt.why if doubt else TWO_VERSIONS_BACK if skips_a_version else ""
@@ -296,7 +292,7 @@ class Restorer:
         is_own = self.has_restored_own()
         if snapshot and is_own and not self._store.is_proven(snapshot.hash) and self._can_start_before(snapshot):
             self._detour = self._detour or _Detour(snapshot, command, request)
-            self._pass_over(snapshot)
+            self._store.doubt(snapshot)
             return True
         self._detour = None
         return False
