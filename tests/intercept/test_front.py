@@ -218,12 +218,22 @@ async def test_a_post_that_is_routed_as_a_read_hides_no_write(door: Door) -> Non
         (b"PUT /x/state", b"SCRIPT_NAME: /x", 403),
         (b"GET /a/b/go/a", b"SCRIPT_NAME: /a\r\nX-Script-Name: /b", 400),
         (b"GET /a,b/go/a", b"X-Script-Name: /a\r\nX-Script-Name: b", 400),
+        (b"GET /aX/go/a", b"SCRIPT_NAME: X", 400),
+        (b"PUT /aXstate", b"SCRIPT_NAME: X", 403),
+        (b"GET /x/go/a", b"X-Script_Name: /x", 400),
+        (b"GET /x/go/a", b"Script.Name: /x", 400),
+        (b"GET /xgo/a", b"X-Script-Name: /x/", 400),
+        (b"GET /%78/like/a%3Fb/up", b"X-Script-Name: /x", 400),
+        (b"POST /search/apple", b"X-Script-Name: /app", 200),
+        (b"GET /x/go/a", b"SCRIPT_NAME: /x\xa0", 400),
+        (b"GET /x/go/a", b"X-Script-Name: /y, /x", 400),
         (b"GET /x/page", b"SCRIPT_NAME: /x", 200),
         (b"POST /x/notes", b"SCRIPT_NAME: /x", 200),
     ],
 )
 async def test_no_field_leads_past_a_route(line: bytes, field: bytes, status: int) -> None:
     routes = [Route("/go/*", Mode.ORDERED, methods=("GET",)), Route("/search/*", Mode.READ)]
+    routes.append(Route("/like/*/up", Mode.ORDERED, methods=("GET",)))
     door = await open_door(RoutePolicy(routes), private=("/state",))
     try:
         assert (await ask(door, line, field)).status == status

@@ -25,7 +25,7 @@ from outlive import limits
 from outlive.intercept.connection import Respond
 from outlive.intercept.policy import Mode, Route, RoutePolicy, only_utf8
 from outlive.protocols.canonical import canonical_call
-from outlive.protocols.fields import METHOD_OVERRIDES, SAFE_METHODS
+from outlive.protocols.fields import METHOD_OVERRIDES, PREFIX_FIELDS, SAFE_METHODS
 from outlive.protocols.keys import MEANT, fingerprint_of, is_key, scoped_key
 from outlive.protocols.problems import code_of, problem
 from outlive.protocols.requests import Request
@@ -37,8 +37,8 @@ OUTCOMES_PATH = b"/.well-known/outlive/outcomes/"
 """Followed by a request id in hexadecimal: what became of it."""
 _RESERVED_PATH = b"/.well-known/outlive/"
 
-_PREFIXES = frozenset({b"script_name", b"script-name", b"x_script_name", b"x-script-name"})
-_REROUTING = _PREFIXES.union(METHOD_OVERRIDES)
+_REROUTING = PREFIX_FIELDS.union(METHOD_OVERRIDES)
+_PLAIN_PREFIX = re.compile(rb"[\w/.~%@+-]*")
 _INDEX = re.compile(rb"[0-9]{1,18}")
 _REQUEST_ID = re.compile(rb"[0-9a-f]{32}")
 _READ_MODES = {Mode.READ: ReadMode.LINEARIZABLE, Mode.STALE: ReadMode.STALE, Mode.PASS: ReadMode.PASS}
@@ -235,13 +235,29 @@ class Front:
 
 
 def _targets(request: Request) -> set[bytes]:
-    """Return the target, and what is left of it where a field names a prefix. gunicorn cuts that off for us."""
+    """Return the target, and what may be left of its path once the service has cut off the prefix that a field names.
+
+    A server cuts the path as it was sent, and a middleware the decoded one.
+    """
     targets = {request.target}
-    if not _PREFIXES.isdisjoint(request.values):
-        prefixes = [value for _, name, value in request.fields if name in _PREFIXES]
-        for whole, prefix in itertools.product((request.target, unquote_to_bytes(request.target)), prefixes):
-            targets.add(b"/" + whole.removeprefix(prefix).removeprefix(b"/"))
+    for name in PREFIX_FIELDS.intersection(request.values):
+        path, value = request.target.partition(b"?")[0], request.values[name]
+        for prefix in (value, value.rstrip(b"/")):
+            decoded = _without_prefix(unquote_to_bytes(path), name, prefix)
+            targets |= {_without_prefix(path, name, prefix), decoded.replace(b"%", b"%25").replace(b"?", b"%3F")}
     return targets
+
+
+def _without_prefix(path: bytes, field: bytes, prefix: bytes) -> bytes:
+    """Before version 22, gunicorn cuts after the first place where SCRIPT_NAME is found, also in the middle."""
+    start = max(path.find(prefix), 0) if field.startswith(b"script") else 0
+    return b"/" + path[start:].removeprefix(prefix).removeprefix(b"/")
+
+
+def _has_one_plain_prefix(request: Request) -> bool:
+    """Several may add up to any prefix. And services differ in which other signs they strip, or split a value at."""
+    prefix, *others = (value for _, name, value in request.fields if name in PREFIX_FIELDS)
+    return not others and _PLAIN_PREFIX.fullmatch(prefix) is not None
 
 
 def _hides_a_write(request: Request) -> bool:
@@ -259,8 +275,8 @@ def _refuse(request: Request, route: Route) -> Outcome | None:
     reads = request.method in SAFE_METHODS or route.mode in (Mode.READ, Mode.STALE)
     if reads and _hides_a_write(request):
         return _bad_field("A field that overrides the method with an unsafe one is taken with an ordered POST alone.")
-    if not _PREFIXES.isdisjoint(values) and sum(name in _PREFIXES for _, name, _ in request.fields) > 1:
-        return _bad_field("Send one SCRIPT_NAME or X-Script-Name at most. Several may add up to any prefix.")
+    if not PREFIX_FIELDS.isdisjoint(values) and not _has_one_plain_prefix(request):
+        return _bad_field("Send one SCRIPT_NAME or X-Script-Name at most, of ASCII letters, digits and /._~%@+- only.")
     if request.method == b"HEAD" and route.mode is Mode.ORDERED and "HEAD" not in map(str.upper, route.methods):
         return _ORDERED_HEAD
     if (reads or request.method == b"DELETE") and _REQUEST_LINE.match(request.body):

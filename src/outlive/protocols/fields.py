@@ -27,6 +27,9 @@ SAFE_METHODS = frozenset({b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PROPFIND", b"
 METHOD_OVERRIDES = (b"x-http-method-override", b"x-http-method", b"x-method-override")
 """Fields by which some frameworks have a client name another method, even in a GET."""
 
+PREFIX_FIELDS = frozenset({b"script_name", b"script-name", b"x_script_name", b"x-script-name"})
+"""Fields that name a part of the path which the service cuts off. Other spellings are refused."""
+
 TOKEN = rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]++"
 """RFC 9110 §5.6.2."""
 TEXT = rb"[\t\x20-\x7e\x80-\xff]*+"

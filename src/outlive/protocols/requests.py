@@ -23,6 +23,7 @@ from outlive.protocols.fields import (
     HOP_BY_HOP,
     INTERNAL,
     METHOD_OVERRIDES,
+    PREFIX_FIELDS,
     TOKEN,
     Field,
     HeadLines,
@@ -51,7 +52,7 @@ _ABSOLUTE = re.compile(rb"[Hh][Tt][Tt][Pp][Ss]?://([^/?]*+)(.*+)")
 
 _JUDGED_METHODS = frozenset({b"CONNECT", b"TRACE", b"OPTIONS"})
 _SINGLE = (b"host", b"content-length", b"transfer-encoding", b"expect", b"max-forwards")
-_JUDGED = HOP_BY_HOP | frozenset(_SINGLE) | {b"x-forwarded-for", b"accept-encoding", *METHOD_OVERRIDES}
+_JUDGED = HOP_BY_HOP | frozenset(_SINGLE) | {b"x-forwarded-for", b"accept-encoding", *METHOD_OVERRIDES, *PREFIX_FIELDS}
 _CHUNKED = -1
 """In place of a length."""
 
@@ -264,7 +265,7 @@ def _judge_names(fields: list[Field], values: dict[bytes, bytes], fields_max: in
             raise Malformed(f"{name.decode()} is repeated")
     for name in values:
         meant = _SIGN.sub(b"-", name)
-        if meant != name and (meant in _JUDGED or meant.startswith(INTERNAL)):
+        if meant != name and name not in PREFIX_FIELDS and (meant in _JUDGED or meant.startswith(INTERNAL)):
             raise Malformed("a field name with other signs than hyphens could be taken for another field")
 
 
