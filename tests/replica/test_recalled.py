@@ -94,5 +94,5 @@ def test_nothing_is_recalled_by_a_file_that_is_damaged(tmp_path: Path) -> None:
 
 def test_the_last_failure_outlives_the_sidecar(tmp_path: Path) -> None:
     assert Recalled(tmp_path, 7).failed == 0
-    Recalled(tmp_path, 7).note_failure(5)
+    Recalled(tmp_path, 7).note_server_error(5)
     assert Recalled(tmp_path, 7).failed == 5

@@ -110,7 +110,7 @@ class Inquest:
             self._close()
         else:
             self._cleared, self._last = since, sent
-            self._ends = 1 if since < sent else 0  # a service that had been idle leaves nothing to look into
+            self._ends = 1 if since < sent else 0  # 0 if it was sent nothing during the last REST_SECONDS
 
     async def go_on(self) -> None:
         """Have the service outlive one more rest. If it ends, that is told to `service_ended`."""

@@ -306,7 +306,7 @@ class Majority:
         if index == self._marked_at == self.wrong.at and answer != UNKNOWN and not self.agreement.differs:
             self.mark_sound_until(index)  # no later command is at the service: `contract` allows no pipeline
         if status_of(answer) >= 500 and index > self.recalled.failed:
-            self.recalled.note_failure(index)
+            self.recalled.note_server_error(index)
         if is_failure(answer) and index > self.agreement.agreed and not self.agreement.secure():
             self.wrong.set(index)
 
@@ -493,7 +493,7 @@ class Majority:
         """Have this copy rebuilt, if it may have executed the command at `index`."""
         if self.last_sent() >= index:
             # Say that 7 is set aside and 9 executed. The copy counts as differing from 9 on, yet 8 does not leave:
-            # that is lowered to 7 when `Agreement._adopt` takes 7 as not executed, before 8 can be agreed.
+            # `Agreement._adopt` takes 7 as not executed before 8 can be agreed, and lowers `_differs_at` to 7.
             # After an operator's drop, `may_answer` holds 8 back.
             # If 7 is still at the service, 6 counts as differing though it is innocent: its answer only waits longer.
             # If `executed` is 0 this does nothing, and need not: `record` refuses an answer to what is set aside.

@@ -5,7 +5,7 @@ service is not believed (`starter`). The end of the ledger tells how far that is
 the peers' answers while the service starts. So the index is kept in a file until the service has been judged, in case
 the sidecar ends before that.
 
-Nor does the ledger tell which failures this copy has seen itself. Another file has the last one.
+Nor does the ledger tell which server errors this copy has seen itself. Another file has the last one.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Recalled:
         self.failed = _read(directory / _FAILED, 0)
         """The last command that the service has answered with a 5xx."""
 
-    def note_failure(self, index: Index) -> None:
+    def note_server_error(self, index: Index) -> None:
         """Remember `failed`. There is no fsync: a command that is forgotten is only sent again."""
         self.failed = index
         write_memo(self._file.with_name(_FAILED), index, fsync=False)

@@ -218,7 +218,7 @@ class Recovery:
         it is over when   a command at the service      an inquest   a `contract` service's index
         `differing`       is sent again                 no           counts only before the difference
         `overtaken`       is sent again, if not held    no           counts
-        `failing`         see `_unbearable_failure`     if it ended  is distrusted if it lives
+        `failing`         see `_unbearable_failure`     see there    is distrusted if it lives, and got the call
         `hanging`         is sent again                 no           is distrusted
         `catching_up`     there was only a no-op        goes on      plays no part: see `_catch_up`
         `dying`           is a suspect, unless agreed   may begin    counts
@@ -508,9 +508,9 @@ class Recovery:
         self._service.reset_backoff()
 
     def _note_end(self) -> None:
-        """Open an inquest if the service ended while it was idle (the index is 0 then), or at an agreed command.
+        """Tell the inquest if the service ended with no call under way (the index is 0 then), or at an agreed command.
 
-        A command that is not agreed yet becomes a suspect instead.
+        It opens only at the second such end. A command that is not agreed yet becomes a suspect instead.
         """
         if self._applier.current_index <= self._majority.agreement.agreed:
             self._inquest.service_ended()
