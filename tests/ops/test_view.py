@@ -99,6 +99,9 @@ def test_what_an_operator_has_to_see_to() -> None:
     assert view.troubles([kept, kept | {"name": "r2"}]) == [
         "a restore or its drill failed at r1, r2, and no log is cut meanwhile: 413"
     ]
+    starting = kept | {"state": "starting"}
+    assert view.troubles([starting, starting | {"name": "r2"}])[-1].startswith("no copy serves: ")
+    assert len(view.troubles([starting, kept | {"name": "r2"}])) == 1
     way_out = "once the cause is mended, `outlive deadletter drop INDEX` lets writes go on"
     halted = READY | {"writes_refused": "The copies differ: body", "dead_letters": 2, "undecided": 0}
     assert view.troubles([halted, halted | {"name": "r2", "undecided": 7}, DOWN]) == [

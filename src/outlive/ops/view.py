@@ -79,6 +79,7 @@ OUTVOTED_HINT = (
     "it has been restored since; if the others had been restored too, the export may leave state out, so look at"
     " what that request did"
 )
+NOBODY_RESTORED = "no copy serves: if a new version can't take the old one's state, run the old one again"
 NOBODY_EXECUTES = "the service is not up at any replica: if that lasts, the leader's log says why"
 NO_MAJORITY = (
     "too many replicas have stopped: `outlive logs` says why; if their data is lost, `outlive stop`, and then"
@@ -177,6 +178,8 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     for why in dict.fromkeys(filter(None, (row.get("log_kept_why") for row in rows))):
         kept = ", ".join(row["name"] for row in rows if row.get("log_kept_why") == why)
         lines.append(f"a restore or its drill failed at {kept}, and no log is cut meanwhile: {why}")
+    if {(row["state"], bool(row.get("log_kept_why"))) for row in rows} == {("starting", True)}:
+        lines.append(NOBODY_RESTORED)
     count = max((row.get("dead_letters") or 0 for row in rows), default=0)
     may_drop = refused and not snapshots_may_lack_state(rows)  # else the drop would end the only right state
     way_out = "; once the cause is mended, `outlive deadletter drop INDEX` lets writes go on" if may_drop else ""

@@ -71,7 +71,7 @@ class ReadBack(NamedTuple):
             return Doubt(report.why, certain=True, lacking=lacking)
         read = await asyncio.to_thread(self.samples.differing, snapshot)
         if report.result != "passed":  # a field that was added looks harmless, and may stand for what is lost
-            why = f"{not_taken_back(read).why}; {report.why}" if read else report.why
+            why = f"a start from a snapshot changes {read}; {report.why}" if read else report.why
             return Doubt(why, certain=False, lacking=lacking)
         if read:
             report = not_taken_back(read)
