@@ -13,12 +13,12 @@ from tests.storage.spoiling import BALLOT, value
 
 from outlive.consensus.core import Persist
 from outlive.errors import IdentityRefused, Misuse, NetworkRefused, StorageBroken
-from outlive.ops import rundir
 from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo
 from outlive.ops.version import Stopped, Version
 from outlive.replica.difference import Difference
 from outlive.replica.misread import Misread
 from outlive.replica.samples import ANSWER
+from outlive.replica.wrong_mark import HALF_BUILT, WrongMark
 from outlive.storage import Identity
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
@@ -174,6 +174,11 @@ def test_a_directory_is_refused_once_the_version_before_has_taken_writes(tmp_pat
     usual.refuse_if_left_behind(usual.cluster(1, "sync", "paxos", fresh=True))
 
 
+def is_to_be_rebuilt(home: Path) -> bool:
+    """Else a `contract` service with its index in a database server would be believed, without its files."""
+    return WrongMark(home / "data" / "answers").at == HALF_BUILT
+
+
 def test_a_deploy_takes_its_own_state_from_a_copy_that_has_parted(tmp_path: Path) -> None:
     directory = RunDirectory(tmp_path)
     cluster = directory.admit(directory.cluster(3, "sync", "paxos"), Version(["one"], {}))
@@ -190,6 +195,8 @@ def test_a_deploy_takes_its_own_state_from_a_copy_that_has_parted(tmp_path: Path
         "r1/app",
         "r3/app",
     ]
+    for place, rebuilt in ((tmp_path, ["r2"]), (tmp_path / "before-1", ["r1", "r3"])):
+        assert [name for name in ("r1", "r2", "r3") if is_to_be_rebuilt(place / name)] == rebuilt
     assert directory.warnings == [
         f"r2 differed from r1 in the state, and gets its state: check that; its own is in {tmp_path}/before-1/r2"
     ]
@@ -207,7 +214,8 @@ def test_a_contract_copy_that_wrote_to_its_working_directory_loses_no_file(tmp_p
     if written:
         (home / "place" / "app.log").write_text("started")
     directory.admit(cluster, Version(["two"], {}), contract=True)
-    files = sorted(str(path.relative_to(home)) for path in home.rglob("*") if path.is_file())
+    assert is_to_be_rebuilt(home) == written
+    files = sorted(str(path.relative_to(home)) for path in home.rglob("*") if path.name in ("db", "app.log"))
     assert files == (["state-1/app/db", "state-1/place/app.log"] if written else ["app/db"])
     assert not (home / "place").exists()
     assert len(directory.warnings) == written
@@ -403,6 +411,7 @@ def test_a_service_is_restored_if_another_version_has_run_since_the_snapshot(tmp
     assert own.exists()
     directory.admit(cluster, one, keep_log=keep_log, contract=True)
     assert not own.exists()
+    assert is_to_be_rebuilt(own.parent)
     assert (tmp_path / "before-2" / "r1" / "app").exists()
 
 
@@ -462,7 +471,9 @@ def test_a_deploy_that_one_replica_holds_up_names_it_and_the_way_out(tmp_path: P
 def test_the_way_back_is_on_the_disk_before_the_log_is_dropped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     directory, synced, unsynced = RunDirectory(tmp_path), set[Path](), list[set[Path]]()
     cluster, kept = with_a_snapshot(directory, Version(["one"], {})), tmp_path / "before-1"
-    monkeypatch.setattr(rundir, "fsync_path", synced.add)
+    monkeypatch.setattr(
+        os, "fsync", lambda fd: synced.add(Path(os.readlink(f"/proc/self/fd/{fd}").removesuffix(".new")))
+    )
     monkeypatch.setattr(Stopped, "drop_log", lambda _: unsynced.append({tmp_path, kept, *kept.rglob("*")} - synced))
     directory.admit(cluster, Version(["two"], {}))
     assert unsynced == [set()]

@@ -33,7 +33,9 @@ from outlive.ops.version import (
     Stopped,
     Version,
     drop_place,
+    mark_for_rebuild,
     most_alike,
+    move_own_state,
     newest_snapshot,
     requests_at_stake,
     share_agreed_snapshot,
@@ -566,11 +568,13 @@ def _replaced(replica: Stopped, source: Stopped, where: Difference, kept: Path) 
 
 
 def _move_own_state(replicas: Sequence[Stopped], kept: Path) -> None:
-    """Have these copies restored. A `contract` service would be believed, and never be given the snapshot."""
-    for home in (replica.directory.parent for replica in replicas if replica.directory.exists()):
-        for own in filter(Path.exists, (home / "app", home / "place")):
-            own.rename(kept / home.name / own.name)
-        fsync_path(home)
+    """Have these copies restored, and keep what their services had. The others have no files in `kept`."""
+    homes = {replica.name: replica.directory.parent for replica in replicas}
+    for old in kept.glob("r[0-9]*"):
+        if old.name in homes:
+            move_own_state(homes[old.name], old)
+        else:
+            mark_for_rebuild(old)
 
 
 def is_run_directory(path: Path) -> bool:

@@ -25,10 +25,11 @@ from outlive.durable import empty_directory, fsync_path, remove_tree
 from outlive.errors import StorageBroken
 from outlive.ordering import Delivered
 from outlive.ordering.history import History
-from outlive.replica import misread
+from outlive.replica import majority, misread
 from outlive.replica.difference import Difference, first_difference
 from outlive.replica.misread import KeptMisread
 from outlive.replica.place import Place
+from outlive.replica.wrong_mark import HALF_BUILT, mark_stopped
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME, claimed_mode
 from outlive.storage.lmdb import LmdbStore
@@ -221,10 +222,25 @@ def drop_place(home: Path, old_project: Path, *, contract: bool) -> str:
         return ""
     kept = unused(home, "state")
     kept.mkdir()
-    for own in filter(Path.exists, (home / "app", place)):  # the place last: it tells that this is to be done
-        own.rename(kept / own.name)
-    fsync_path(home)
+    move_own_state(home, kept)
     return f"the service wrote {strays[0]} to its working directory, so it is rebuilt; its old state is in {kept}"
+
+
+def move_own_state(home: Path, to: Path) -> None:
+    """Move the directories of a replica's service away, and have it rebuilt."""
+    mark_for_rebuild(home)
+    for own in filter(Path.exists, (home / "app", home / "place")):  # the place last: it tells that this is to be done
+        own.rename(to / own.name)
+    fsync_path(home)
+
+
+def mark_for_rebuild(home: Path) -> None:
+    """Have a `contract` service not be believed. Its index may be in a database server, and outlast its files."""
+    answers = home / "data" / majority.DIRECTORY_NAME
+    for directory in (answers.parent, answers):
+        directory.mkdir(mode=0o700, exist_ok=True)
+        fsync_path(directory.parent)
+    mark_stopped(answers, HALF_BUILT)
 
 
 def keep_file_times(draft: Path, version: Version, known: Mapping[str, int]) -> dict[str, int]:

@@ -13,6 +13,7 @@ sidecar.
     such a failure is dropped: a rescue, other `ignored_fields`     `forget_lost_answers`, `Majority.__init__`
     it tells an index that the log has not reached                  `Starter._mark_if_ahead`
     a rebuild begins, in any mode: `HALF_BUILT`                     `Starter._rebuild`
+    its files are moved away while it is stopped: `HALF_BUILT`      `ops/version.py`
 
     cleared when                                                    by
     a `contract` service is rebuilt                                 `Starter._rebuild`
@@ -36,7 +37,7 @@ log = structlog.get_logger(room="replica")
 
 FILE_NAME = "wrong"
 HALF_BUILT: Index = -1
-"""In place of a command: the state is being exchanged, or is left by a run in another mode."""
+"""In place of a command: the state is being exchanged, was moved away, or is left by a run in another mode."""
 
 
 class WrongMark:

@@ -31,6 +31,7 @@ from outlive.ops.hosts.pods import Pods
 from outlive.ops.hosts.settings import REMOVED
 from outlive.ops.members import Members
 from outlive.ops.sidecar import Sidecar, log_as, run_process
+from outlive.ops.version import mark_for_rebuild
 from outlive.storage.identity import is_in_use
 from outlive.storage.room import drop_ballast
 from outlive.strict_toml import dump
@@ -72,8 +73,9 @@ class Host:
 
     def _prepare(self) -> None:
         with _on_disk(self._data):
-            if not self._seat.replica:
-                self._put_aside("app", "place")  # a `contract` service would be believed, with another history
+            if not self._seat.replica and any(self._data.with_name(own).exists() for own in ("app", "place")):
+                mark_for_rebuild(self._data.parent)  # a `contract` service would be believed, with another history
+                self._put_aside("app", "place")
             self._layout, self._served = settings.lay_out(self._run, self._seat)
         self._facts: Row = {"version": __version__, "rules": self._served.rules, "hosts": self._run.host.hosts}
         self._facts |= {"consensus": self._run.consensus, "storage": self._run.storage}
