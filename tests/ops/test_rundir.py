@@ -228,7 +228,16 @@ def test_a_run_in_another_mode_leaves_no_index_without_its_files(tmp_path: Path)
     for name in ("app", "place"):
         (directory.replica("r1") / name).mkdir(parents=True)
     directory.admit(cluster, Version(["two"], {}), keep_log=True)
-    assert not any(directory.replica("r1").iterdir())
+    assert [path.name for path in directory.replica("r1").iterdir()] == ["data"]
+    assert is_to_be_rebuilt(directory.replica("r1"))
+
+
+def test_a_newcomer_is_not_believed_if_its_name_was_used_before(tmp_path: Path) -> None:
+    directory = RunDirectory(tmp_path)
+    (directory.replica("r4") / "app").mkdir(parents=True)
+    for name in ("r4", "r5"):
+        directory.vacate(name)
+    assert [is_to_be_rebuilt(directory.replica(name)) for name in ("r4", "r5")] == [True, False]
 
 
 @pytest.mark.parametrize(

@@ -472,7 +472,7 @@ class RunDirectory:
                 home.rename(unused(self.path, f"former-{name}"))
             except OSError as error:
                 raise StorageBroken(f"can't be moved aside: {error.strerror} - {home}", "empty it") from error
-            fsync_path(self.path)
+            mark_for_rebuild(home)
 
     def remember(self, cluster: ClusterInfo) -> None:
         """Record who belongs to the cluster."""

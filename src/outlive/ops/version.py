@@ -215,15 +215,16 @@ def drop_place(home: Path, old_project: Path, *, contract: bool) -> str:
     files that are gone.
     """
     place = home / "place"
-    if not contract:
-        remove_tree(home / "app")  # the next run may be in `contract` again, before this one has emptied it
+    if not contract and (home / "app").exists():  # the next run may be in `contract`, before this one has emptied it
+        mark_for_rebuild(home)
+        remove_tree(home / "app")
     if not (contract and place.exists() and (strays := Place(place, old_project).strays())):
         remove_tree(place)
         return ""
     kept = unused(home, "state")
     kept.mkdir()
     move_own_state(home, kept)
-    return f"the service wrote {strays[0]} to its working directory, so it is rebuilt; its old state is in {kept}"
+    return f"the service wrote {strays[0]} to its working directory, so it is rebuilt; its directories are in {kept}"
 
 
 def move_own_state(home: Path, to: Path) -> None:
@@ -235,12 +236,18 @@ def move_own_state(home: Path, to: Path) -> None:
 
 
 def mark_for_rebuild(home: Path) -> None:
-    """Have a `contract` service not be believed. Its index may be in a database server, and outlast its files."""
+    """Have a `contract` service not be believed. Raises StorageBroken.
+
+    Its index may be in a database server, and outlast the files that are about to go.
+    """
     answers = home / "data" / majority.DIRECTORY_NAME
-    for directory in (answers.parent, answers):
-        directory.mkdir(mode=0o700, exist_ok=True)
-        fsync_path(directory.parent)
-    mark_stopped(answers, HALF_BUILT)
+    try:
+        for directory in (home, answers.parent, answers):
+            directory.mkdir(mode=0o700, exist_ok=True)
+            fsync_path(directory.parent)
+        mark_stopped(answers, HALF_BUILT)
+    except OSError as error:
+        raise StorageBroken(f"can't be written: {error.strerror} - {answers}", "make room, and start again") from error
 
 
 def keep_file_times(draft: Path, version: Version, known: Mapping[str, int]) -> dict[str, int]:
