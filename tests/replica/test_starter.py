@@ -33,6 +33,7 @@ from outlive.replica.majority import Trouble
 from outlive.replica.notes import Report, Resume, SetAside, Unrepeatable
 from outlive.replica.reads import Read, Reads
 from outlive.replica.starter import StateMode
+from outlive.replica.wrong_mark import HALF_BUILT
 from outlive.types import NOOP, Outcome, ReadMode, ReplicaId
 
 
@@ -375,6 +376,17 @@ async def test_a_contract_service_that_was_away_when_all_were_to_answer_anew_doe
     contract.run()
     await contract.ready(5)
     assert contract.tiny.bodies() == [b"1", b"2", b"3"]
+
+
+async def test_a_contract_service_that_has_to_begin_anew_stays_down_until_it_is_emptied(contract: Copy) -> None:
+    contract.tiny.answer = saves_its_index(contract, first=2)
+    contract.majority.wrong.set(HALF_BUILT)
+    contract.deliver(1, 2)
+    contract.run()
+    await until(lambda: "still tells index 2" in contract.recovery.starter.why_not_empty)
+    contract.tiny.answer = saves_its_index(contract)
+    await contract.ready(2)
+    assert (contract.tiny.bodies(), contract.recovery.starter.why_not_empty) == ([b"1", b"2"], "")
 
 
 async def test_a_contract_service_that_lost_some_gets_them_again(contract: Copy) -> None:

@@ -87,6 +87,8 @@ class Starter:
         """It is a stand-in for a `contract` service, which may find the living copy's state and must not replace it."""
         self.can_be_emptied: Callable[[], bool] = lambda: False
         """Whether a `contract` service can begin anew without an operator."""
+        self.why_not_empty = ""
+        """Says so while a `contract` service has to begin anew and does not. Only an operator can help."""
         self._choosing = True
         """The snapshot to begin with is being chosen or restored: another one comes too late for this start."""
         self._has_asked_peers = False
@@ -115,6 +117,7 @@ class Starter:
         self._choosing = True
         try:
             if is_placed := await self._position():
+                self.why_not_empty = ""
                 self._majority.recalled.release()
         except RestoreFailed as error:
             if isinstance(error, PassedOver):
@@ -265,7 +268,8 @@ class Starter:
                 f"the service has to begin anew, since it may hold what the others do not, and still tells index {last}"
             )
             hint = "have it keep its state in $OUTLIVE_STATE_DIR, or empty that yourself while this replica runs"
-            raise RestoreFailed(f"{what}: {hint}")
+            self.why_not_empty = f"{what}: {hint}"
+            raise RestoreFailed(self.why_not_empty)
 
     async def _remember(self, snapshot: Snapshot | None) -> None:
         """Have the applier stand where the snapshot was taken."""
