@@ -218,6 +218,7 @@ async def test_a_post_that_is_routed_as_a_read_hides_no_write(door: Door) -> Non
         (b"PUT /x/state", b"SCRIPT_NAME: /x", 403),
         (b"GET /a/b/go/a", b"SCRIPT_NAME: /a\r\nX-Script-Name: /b", 400),
         (b"GET /a,b/go/a", b"X-Script-Name: /a\r\nX-Script-Name: b", 400),
+        (b"PUT /%C5%BFtate", b"Accept: */*", 403),
         (b"GET /aX/go/a", b"SCRIPT_NAME: X", 400),
         (b"PUT /aXstate", b"SCRIPT_NAME: X", 403),
         (b"GET /x/go/a", b"X-Script_Name: /x", 400),

@@ -114,3 +114,18 @@ def test_an_escaped_letter_leads_to_no_route_but_an_ordered_one() -> None:
     assert ROUTED.match(b"POST", b"/%73earch").mode is Mode.ORDERED
     assert ROUTED.match(b"GET", b"/%69ncr").mode is Mode.ORDERED
     assert ROUTED.match(b"GET", b"/users/%61%20b/avatar").mode is Mode.STALE
+
+
+@pytest.mark.parametrize(
+    ("glob", "path"),
+    [
+        ("/z\u00e4hler", b"/Z%C3%84HLER"),
+        ("/Z\u00c4HLER/*", b"/z%C3%A4hler/1"),
+        ("/click", b"/clic%E2%84%AA"),  # the Kelvin sign
+        ("/click", b"/cl%C4%B1ck"),  # Turkish i without a dot,
+        ("/click", b"/CL%C4%B0CK"),  # and I with one
+        ("/visit", b"/vi%C5%BFit"),  # long s
+    ],
+)
+def test_an_ordered_route_matches_in_any_case_of_any_alphabet(glob: str, path: bytes) -> None:
+    assert RoutePolicy([Route(glob, Mode.ORDERED)]).match(b"GET", path).mode is Mode.ORDERED

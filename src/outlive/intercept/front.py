@@ -23,7 +23,7 @@ import msgspec
 
 from outlive import limits
 from outlive.intercept.connection import Respond
-from outlive.intercept.policy import Mode, Route, RoutePolicy, only_utf8
+from outlive.intercept.policy import Mode, Route, RoutePolicy, fold_case, only_utf8
 from outlive.protocols.canonical import canonical_call
 from outlive.protocols.fields import METHOD_OVERRIDES, PREFIX_FIELDS, SAFE_METHODS
 from outlive.protocols.keys import MEANT, fingerprint_of, is_key, scoped_key
@@ -204,7 +204,7 @@ class Front:
             return _PRIVATE
         for private, path in itertools.product(self._private, readings):
             common = private if path.endswith(private) else path if private.endswith(path) else b""
-            if common and common not in route.path.lower().encode():
+            if common and common not in fold_case(route.path.encode()):
                 return _PREFIXED
         return None
 
@@ -213,7 +213,7 @@ class Front:
 
         So with one of those, the last name of a private path is enough.
         """
-        names = _SEPARATORS.split(only_utf8(unquote_to_bytes(target.partition(b"?")[0])).lower())
+        names = _SEPARATORS.split(fold_case(unquote_to_bytes(target.partition(b"?")[0])))
         unclear = b".." in names or names[:2] == [b"", b""]
         return unclear and any(posixpath.basename(path) in names for path in self._private)
 
@@ -297,7 +297,7 @@ def _readings(target: bytes) -> set[bytes]:
     plain = [_PARAMETERS.sub(b"", each).replace(b"\\", b"/") for each in (path, path.partition(b"?")[0])]
     # A pattern's "$" matches before a newline, and Rails takes what follows a dot for a format.
     plain += [cut for each in plain for cut in (_UNSEEN.sub(b"", each), _ENDING.sub(b"", each))]
-    return {posixpath.normpath(b"/" + each.lstrip(b"/")).lower() for each in plain}
+    return {posixpath.normpath(b"/" + fold_case(each).lstrip(b"/")) for each in plain}
 
 
 _SEPARATORS = re.compile(rb"[/\\;?#\x00-\x20]")

@@ -76,9 +76,11 @@ class RoutePolicy:
             ordered = [route for route in possible if route.mode is Mode.ORDERED]
             keyed = any(route.key_required for route in ordered)
             return Route("**", Mode.ORDERED, key_required=keyed) if ordered else default
+        folded = fold_case(decoded)
         for pattern, methods, route in self._routes:
-            matches = (not methods or method in methods) and pattern.fullmatch(decoded)
-            if matches and (route.mode is Mode.ORDERED or decoded == path or pattern.fullmatch(_as_sent(path))):
+            lenient = route.mode is Mode.ORDERED
+            matches = (not methods or method in methods) and pattern.fullmatch(folded if lenient else decoded)
+            if matches and (lenient or decoded == path or pattern.fullmatch(_as_sent(path))):
                 return route
         return default
 
@@ -86,6 +88,14 @@ class RoutePolicy:
 def only_utf8(path: bytes) -> bytes:
     """Return a decoded path without the bytes that are not UTF-8. Bottle drops them before it routes."""
     return path if path.isascii() else path.decode(errors="ignore").encode()
+
+
+def fold_case(path: bytes) -> bytes:
+    """Return one form for all cases of a decoded path. For some routers, the Kelvin sign is a K."""
+    if path.isascii():
+        return path.lower()
+    # By way of capitals, and without a dot above, both Turkish forms of i become the plain one.
+    return path.decode(errors="ignore").upper().casefold().replace("\N{COMBINING DOT ABOVE}", "").encode()
 
 
 def _as_sent(path: bytes) -> bytes:
@@ -100,9 +110,9 @@ def _compile(route: Route) -> re.Pattern[bytes]:
     if found := _FOREIGN.search(glob):
         hint = "write * for a parameter, leave the query out, and write characters without escapes"
         raise Misuse(f"route path {glob!r} has {found[0]!r}, which would be taken literally", hint)
-    parts = re.split(r"(\*\*|\*)", glob.removesuffix("/") if lenient else glob)
+    parts = re.split(r"(\*\*|\*)", fold_case(glob.encode()).decode().removesuffix("/") if lenient else glob)
     pattern = "".join([_WILDCARDS.get(part, re.escape(part)) for part in parts])
-    return re.compile((f"(?i:{pattern})/?" if lenient else pattern).encode(), re.DOTALL)
+    return re.compile((f"{pattern}/?" if lenient else pattern).encode(), re.DOTALL)
 
 
 def _methods(route: Route) -> frozenset[bytes]:
