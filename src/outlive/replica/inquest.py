@@ -9,8 +9,8 @@ do. Only a rest gives that, a time in which the service is sent nothing:
     repeated    it ended again, soon after some of the same commands: it rests after the last of them. Most often it
                 lives, and all are cleared
     halved      it did not: it rests after the middle one, and so on, until one command is left
-    no-op       in place of that command it is sent a request that asks for nothing. A service that ends after so many
-                requests ends now. One that lives is rebuilt, since a handler may have taken the no-op for a write
+    dummy       in place of that command it is sent a request that asks for nothing. A service that ends after so many
+                requests ends now. One that lives is rebuilt, since a handler may have taken the dummy for a write
     tested      it rests before that command, ever longer, in case it ends after some time. If it lives until it gets
                 the command, and ends then, DEATHS_MAX times in a row, that command is to blame
 
@@ -42,7 +42,7 @@ INNOCENT_HINT = (
     "its last lines may say why; if it ends after so many requests (gunicorn --max-requests), leave that out and run it"
     " with --keep-log"
 )
-NO_OP = b"OPTIONS * HTTP/1.1\r\nHost: service\r\n\r\n"
+DUMMY = b"OPTIONS * HTTP/1.1\r\nHost: service\r\n\r\n"
 """By RFC 9110 §9.3.7 it does nothing. It has to be well-formed, or a server that counts its requests would not."""
 
 
@@ -50,7 +50,7 @@ class Inquest:
     """Looks into the ends of one copy's service, over all its lives. `pool` leads there, too."""
 
     def __init__(self, applier: Applier, pool: Upstream) -> None:
-        self.has_sent_no_op = False
+        self.has_sent_dummy = False
         """To the present service. A handler may have taken that for a write, so it must get no other request."""
         self._applier = applier
         self._rulings = applier.majority.rulings
@@ -61,10 +61,10 @@ class Inquest:
         self._ends = 0
         """How many lives in a row have ended soon after those: 1 is noted, 2 repeated, more is halved.
 
-        Once one command is left, the service gets a no-op, and then that command is tested.
+        Once one command is left, the service gets a dummy, and then that command is tested.
         """
-        self._no_op_at: Index = 0
-        """The command in whose place the service has outlived a no-op."""
+        self._dummy_at: Index = 0
+        """The command in whose place the service has outlived a dummy."""
         self._deaths = 0
         """How often the service outlived a rest before `_last`, the only one that is left, and ended after it."""
         self._command: Command | None = None
@@ -84,7 +84,7 @@ class Inquest:
 
     def begin(self) -> None:
         """Another service is there, and the applier about to start."""
-        self.has_sent_no_op = False
+        self.has_sent_dummy = False
         self._applier.until = self._cleared if self.open else FOR_EVER
 
     async def watch(self) -> None:
@@ -125,18 +125,18 @@ class Inquest:
             index = (self._cleared + self._last) // 2
         elif self._is_narrowing:
             await self._rest(self._cleared, limits.REST_SECONDS * 2**self._deaths)
-            if self._no_op_at != self._last:
-                await self._send_no_op()
+            if self._dummy_at != self._last:
+                await self._send_dummy()
                 return
             self._command = self._applier.waiting(self._last)
         await self._rest(index, limits.REST_SECONDS)
         self._cleared = index
 
-    async def _send_no_op(self) -> None:
-        self.has_sent_no_op = True
-        self._pool.call(NO_OP, b"OPTIONS", lambda answer: None)
+    async def _send_dummy(self) -> None:
+        self.has_sent_dummy = True
+        self._pool.call(DUMMY, b"OPTIONS", lambda answer: None)
         await self._rest(self._cleared, limits.REST_SECONDS)
-        self._no_op_at = self._last
+        self._dummy_at = self._last
 
     async def _rest(self, place: Index, seconds: float) -> None:
         """Send the service nothing for so long once it has answered up to `place`."""
@@ -162,6 +162,6 @@ class Inquest:
 
     def _close(self) -> None:
         """Nothing is under inquest any more."""
-        self._cleared = self._last = self._ends = self._no_op_at = self._deaths = 0
+        self._cleared = self._last = self._ends = self._dummy_at = self._deaths = 0
         self._rulings.fatal = None
         self._applier.until = FOR_EVER

@@ -220,7 +220,7 @@ class Recovery:
         `overtaken`       is sent again, if not held    no           counts
         `failing`         see `_unbearable_failure`     see there    is distrusted if it lives, and got the call
         `hanging`         is sent again                 no           is distrusted
-        `catching_up`     there was only a no-op        goes on      plays no part: see `_catch_up`
+        `catching_up`     there was only a dummy        goes on      plays no part: see `_catch_up`
         `dying`           is a suspect, unless agreed   may begin    counts
 
         `_distrust_index` has the two exceptions to that distrust. Nothing is awaited between `_why_not_replay` and
@@ -288,12 +288,12 @@ class Recovery:
     async def _catch_up(self) -> str:
         """Become ready once this copy is level with the others, and again each time that it fell behind.
 
-        Returns why to rebuild it, if an inquest has sent it a no-op. A `contract` one would keep its state anyway.
+        Returns why to rebuild it, if an inquest has sent it a dummy. A `contract` one would keep its state anyway.
         """
         while self._inquest.open:
             await self._inquest.go_on()
             self._reset_restore_counts()
-            if self._inquest.has_sent_no_op and self._mode != "contract":
+            if self._inquest.has_sent_dummy and self._mode != "contract":
                 self._applier.stop()
                 self._blame_request()
                 return "it was sent a request that no other copy got"
