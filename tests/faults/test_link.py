@@ -37,8 +37,9 @@ def echo(network: Network, patience: float = 3) -> Iterator[socket.socket]:
         serving = threading.Thread(target=serve_one, args=(server, patience))
         serving.start()
         with inside(network.place(CLIENTS)):
-            connection = socket.create_connection((host(1), PORT), timeout=1)
+            connection = socket.create_connection((host(1), PORT), timeout=10)  # a new link may lose its first packet
         with connection:
+            connection.settimeout(1)
             yield connection
     serving.join()
 
