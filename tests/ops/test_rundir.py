@@ -215,8 +215,8 @@ def test_a_contract_copy_that_wrote_to_its_working_directory_loses_no_file(tmp_p
         (home / "place" / "app.log").write_text("started")
     directory.admit(cluster, Version(["two"], {}), contract=True)
     assert is_to_be_rebuilt(home) == written
-    files = sorted(str(path.relative_to(home)) for path in home.rglob("*") if path.name in ("db", "app.log"))
-    assert files == (["state-1/app/db", "state-1/place/app.log"] if written else ["app/db"])
+    files = sorted(str(path.relative_to(home)) for path in home.rglob("*") if path.is_file())
+    assert files == (["data/answers/wrong", "state-1/app/db", "state-1/place/app.log"] if written else ["app/db"])
     assert not (home / "place").exists()
     assert len(directory.warnings) == written
 

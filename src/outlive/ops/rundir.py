@@ -419,7 +419,7 @@ class RunDirectory:
         replicas = self.stopped(cluster)
         if contract and self._earlier_version(cluster) is not None:
             self.kept = self._copy_logs(cluster, replicas)
-            _move_own_state(replicas, self.kept)
+            _have_restored(replicas, self.kept)
         share_agreed_snapshot(replicas, ignored)
 
     def _close_log(self, cluster: ClusterInfo, ignored: Sequence[str]) -> None:
@@ -429,7 +429,7 @@ class RunDirectory:
             self.kept = self._copy_logs(cluster, replicas)
             source, parted = most_alike(replicas, ignored)
             self.warnings += [_replaced(replica, source, where, self.kept) for replica, where in parted.items()]
-            _move_own_state(replicas if self._earlier_version(cluster) else [*parted], self.kept)
+            _have_restored(replicas if self._earlier_version(cluster) else [*parted], self.kept)
             for replica in replicas:
                 replica.keep_only_snapshot_of(source)
             for replica in replicas:
@@ -567,7 +567,7 @@ def _replaced(replica: Stopped, source: Stopped, where: Difference, kept: Path) 
     return f"{name} differed from {other} in {where}, and gets its state: check that; its own is in {kept / name}"
 
 
-def _move_own_state(replicas: Sequence[Stopped], kept: Path) -> None:
+def _have_restored(replicas: Sequence[Stopped], kept: Path) -> None:
     """Have these copies restored, and keep what their services had. The others have no files in `kept`."""
     homes = {replica.name: replica.directory.parent for replica in replicas}
     for old in kept.glob("r[0-9]*"):
