@@ -180,7 +180,8 @@ UNDECIDED_SECONDS = 60.0
 started by then, each copy has had its trial, and no report is under way any more."""
 
 ANSWERS_KEPT = SESSION_WINDOW
-"""Digests of agreed answers a replica remembers, 16 bytes each: copies that are rebuilt are held to them."""
+"""A replica remembers at least so many digests of agreed answers, and those of all commands that are still in its log.
+Each takes 16 bytes. Copies that are rebuilt are held to them."""
 
 ANSWERS_TOLD_MAX = 4096
 """Digests in one message between replicas."""

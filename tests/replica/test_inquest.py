@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncIterator
+from pathlib import Path
 
 import pytest
 from structlog.testing import capture_logs
+from tests.replica import copies
 from tests.replica.alone import Copy
 from tests.replica.parts import WORLD, Answer, Request, call, hang, http, until
 
@@ -50,7 +52,7 @@ def ends_later(copy: Copy, guilty: bytes, seconds: float) -> Answer:
     return answer
 
 
-def end_later(copy: Copy, seconds: float) -> None:
+def end_later(copy: Copy | copies.Copy, seconds: float) -> None:
     """End the service of this life in so many seconds, if that has not happened by then."""
     life = len(copy.process.lives)
 
@@ -191,6 +193,54 @@ async def test_no_command_follows_the_request_for_nothing(copy: Copy) -> None:
     await until(lambda: copy.recovery.ready or copy.majority.rulings.halting)
     assert copy.majority.rulings.halting is None
     assert len(copy.process.lives) == 5
+
+
+async def test_a_contract_service_gets_no_request_for_nothing() -> None:
+    """It would keep what a handler makes of it."""
+    copy, methods = Copy("contract"), set[str]()
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        methods.add(request.line.split()[0])
+        writer.write(http(b'{"index": 0}'))
+        if request.body:
+            end_later(copy, 0.03)
+
+    copy.tiny.answer = answer
+    copy.deliver(1)
+    copy.run()
+    try:
+        await until(lambda: copy.majority.rulings.fatal, 60)
+        assert methods == {"GET", "POST"}
+    finally:
+        await copy.close()
+
+
+@pytest.mark.parametrize("only_restored", [True, False])
+async def test_an_earlier_start_is_tried_before_a_command_is_blamed(tmp_path: Path, only_restored: bool) -> None:
+    """The operator would be told to undo an acknowledged write, where a faulty restore is the cause."""
+    copy, restored = copies.Copy(1, tmp_path, copies.Mesh(), replicas=1), set[int]()
+    copy.store.proven_slot = 0
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        await copy.keeper.serve(request, writer)
+        life = len(copy.process.lives)
+        if request.line.startswith("PUT"):
+            restored.add(life)
+        elif request.body == b"11" and (life in restored if only_restored else life > 1):
+            end_later(copy, 0.03)
+
+    copy.keeper.answer = answer
+    copy.run()
+    try:
+        await copy.ready()
+        copy.deliver(*range(1, 12))
+        await copy.has_snapshot(10)
+        await copy.ready(11)
+        await copy.process.kill()
+        await until(lambda: copy.majority.rulings.fatal or (len(copy.process.lives) > 4 and copy.recovery.ready), 60)
+        assert (copy.majority.rulings.fatal is None) == only_restored
+    finally:
+        await copy.close()
 
 
 async def test_a_command_is_named_after_which_the_service_ends_in_good_order(copy: Copy) -> None:

@@ -10,9 +10,11 @@ do. Only a rest gives that, a time in which the service is sent nothing:
                 lives, and all are cleared
     halved      it did not: it rests after the middle one, and so on, until one command is left
     dummy       in place of that command it is sent a request that asks for nothing. A service that ends after so many
-                requests ends now. One that lives is rebuilt, since a handler may have taken the dummy for a write
+                requests ends now. One that lives is rebuilt, since a handler may have taken the dummy for a write. A
+                `contract` service gets none: it would keep the effect, and it gets further with each start anyway
     tested      it rests before that command, ever longer, in case it ends after some time. If it lives until it gets
-                the command, and ends then, DEATHS_MAX times in a row, that command is to blame
+                the command, and ends then, DEATHS_MAX times in a row, that command is to blame. A faulty restore may
+                be why, so starts from before the snapshots that no drill has tried come first
 
 A command under inquest is no suspect (see `rulings`). Nothing here sets it aside: only an operator may.
 """
@@ -21,6 +23,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 
 import structlog
 
@@ -28,11 +31,13 @@ from outlive import limits
 from outlive.replica.apply import Applier
 from outlive.replica.letters import letter
 from outlive.replica.notes import FOR_EVER
+from outlive.replica.rebuilds import EARLIER_START
 from outlive.replica.upstream import Upstream
 from outlive.types import Command, Index
 
 log = structlog.get_logger(room="replica")
 
+ENDS_EACH_TIME = "the service ends soon after a command, each time"
 GUILTY_HINT = (
     "mend the service and run it with --keep-log; or replace this replica, if the service ends only here; or have"
     " `outlive deadletter drop --force %d` undo the request at all copies, though its client may have been told that"
@@ -52,6 +57,8 @@ class Inquest:
     def __init__(self, applier: Applier, pool: Upstream) -> None:
         self.has_sent_dummy = False
         """To the present service. A handler may have taken that for a write, so it must get no other request."""
+        self.doubt_snapshot: Callable[[], bool] = lambda: False
+        """Has the next start be from before the service's snapshot; False if that is no use."""
         self._applier = applier
         self._rulings = applier.majority.rulings
         self._pool = pool
@@ -125,7 +132,7 @@ class Inquest:
             index = (self._cleared + self._last) // 2
         elif self._is_narrowing:
             await self._rest(self._cleared, limits.REST_SECONDS * 2**self._deaths)
-            if self._dummy_at != self._last:
+            if self._dummy_at != self._last and not self._applier.majority.agreement.in_contract_state:
                 await self._send_dummy()
                 return
             self._command = self._applier.waiting(self._last)
@@ -154,11 +161,16 @@ class Inquest:
 
     def _tell(self) -> None:
         if self._deaths == limits.DEATHS_MAX and self._command is not None:
-            self._rulings.fatal = letter(self._last, self._command, "ends later")
-            hint = GUILTY_HINT % self._last
-            log.error("the service ends soon after a command, each time", index=self._last, hint=hint)
+            self._blame(self._command)
         elif self.open:
             log.warning("the service may end because of a command", first=self._cleared + 1, last=self._last)
+
+    def _blame(self, command: Command) -> None:
+        if self.doubt_snapshot():
+            log.warning(ENDS_EACH_TIME, index=self._last, hint=EARLIER_START)
+        else:
+            self._rulings.fatal = letter(self._last, command, "ends later")
+            log.error(ENDS_EACH_TIME, index=self._last, hint=GUILTY_HINT % self._last)
 
     def _close(self) -> None:
         """Nothing is under inquest any more."""

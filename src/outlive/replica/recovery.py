@@ -11,11 +11,8 @@ Five parts keep count of cycles that come to nothing:
     `Recheck`       the starts after a difference; it may keep the next difference from `Rebuilds`
     `Rebuilds`      differences in a row, and the time that a service gets to load
     `Inquest`       ends soon after the same commands
-    `Restorer`      starts from one snapshot; not those lost to a request (`_blame_request`), or to loading
+    `Restorer`      starts from one snapshot; it begins anew wherever `_reset_restore_counts` is called
     the service     the pause before its next start; not longer for what a request is to blame for
-
-Starts that end in an inquest do count against the snapshot. A faulty restore may be why the command is fatal, and
-an earlier start then spares the operator dropping an answered write.
 
 Readiness also ends while the copy lags too far behind, so that clients are not made to wait for it; the cluster does
 not wait. A copy that differs is `lagging`, too, while it tries later commands before its rebuild.
@@ -100,13 +97,14 @@ class Recovery:
         """When the event loop was last seen to turn; a gap means that the process was paused or starved."""
         self._troubles: asyncio.Queue[Trouble] = asyncio.Queue(maxsize=1)
         self._rebuilds = Rebuilds(self._majority)
+        self._inquest = Inquest(applier, pool)
         if restorer is not None:
+            self._inquest.doubt_snapshot = restorer.doubt_if_unproven
             self._rebuilds.go_back = restorer.go_back
             self._rebuilds.was_restored = restorer.has_restored_own
             self._majority.rulings.on_undone_before_log = functools.partial(self._need_snapshot_after, restorer)
         self.recheck = Recheck(restorer, self._majority) if restorer is not None and mode != "contract" else None
         """A `contract` service keeps its state through restarts, so nothing tells since when it has had that."""
-        self._inquest = Inquest(applier, pool)
         applier.on_call_failed = self._failed.put_nowait
         self._majority.on_rebuild = self._on_difference
         self._majority.agreement.in_contract_state = mode == "contract"
@@ -288,12 +286,12 @@ class Recovery:
     async def _catch_up(self) -> str:
         """Become ready once this copy is level with the others, and again each time that it fell behind.
 
-        Returns why to rebuild it, if an inquest has sent it a dummy. A `contract` one would keep its state anyway.
+        Returns why to rebuild it, if an inquest has sent it a dummy.
         """
         while self._inquest.open:
             await self._inquest.go_on()
             self._reset_restore_counts()
-            if self._inquest.has_sent_dummy and self._mode != "contract":
+            if self._inquest.has_sent_dummy:
                 self._applier.stop()
                 self._blame_request()
                 return "it was sent a request that no other copy got"

@@ -6,11 +6,12 @@ is a gap that only a peer's snapshot can close, and that is waited for. A snapsh
 made the beginning of the log before it is used; it was durable before that. That is the last resort, for the log before
 it is gone then, though no drill may have tried the snapshot.
 
-There are four ways to an earlier start. Each has the store doubt the snapshot, so that `newest` passes it over:
+There are five ways to an earlier start. Each has the store doubt the snapshot, so that `newest` passes it over:
 
     when                                                   where       is it a `failure`?
     the driver can't put it into the service               `restore`   yes
     the copy did not get ready in RESTORES_MAX starts      `restore`   no: the cause may lie elsewhere
+    the service keeps ending after one command             `inquest`   the same
     the service does not show the snapshot's state         `confirm`   see the table there
     a command keeps getting a wrong answer after it        `go_back`   once the earlier start has given the right one
 
@@ -288,14 +289,19 @@ class Restorer:
         A snapshot that no drill has tried may lack an id counter. Writes would be refused as if the service went by
         chance, and after a restart of all copies they would serve what came of the wrong ids.
         """
-        snapshot = self._restored
-        is_own = self.has_restored_own()
-        if snapshot and is_own and not self._store.is_proven(snapshot.hash) and self._can_start_before(snapshot):
-            self._detour = self._detour or _Detour(snapshot, command, request)
-            self._store.doubt(snapshot)
+        if self._restored and self.doubt_if_unproven():
+            self._detour = self._detour or _Detour(self._restored, command, request)
             return True
         self._detour = None
         return False
+
+    def doubt_if_unproven(self) -> bool:
+        """Pass over the service's snapshot if no drill has tried it, and there is an earlier start; say whether so."""
+        snapshot = self._restored if self.has_restored_own() else None
+        if snapshot is None or self._store.is_proven(snapshot.hash) or not self._can_start_before(snapshot):
+            return False
+        self._store.doubt(snapshot)
+        return True
 
     def note_ready(self, excused: Excuses) -> None:
         """Learn that the copy has given the agreed answers. If that took an earlier start, the snapshot is to blame."""
