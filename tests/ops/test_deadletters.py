@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 import pytest
 from tests.ordering.cluster import Cluster, Host, until
-from tests.replica.parts import WORLD, Process, Request, TinyService, batch_of, command
+from tests.replica.parts import WORLD, Process, Request, TinyService, batch_of, command, hang
 
 from outlive import limits
 from outlive.ops.deadletters import DeadLetters
@@ -201,6 +201,18 @@ async def test_a_letter_that_is_not_needed_is_dropped(desk: Desk) -> None:
     assert await desk.ask(f"POST /deadletters/{index}/drop") == (200, {"index": index, "done": "dropped"})
     assert await desk.rows() == []
     assert (await desk.ask(f"POST /deadletters/{index}/drop"))[0] == 404
+
+
+async def test_a_dropped_letter_does_not_come_back_during_a_replay(desk: Desk) -> None:
+    """Each restart would raise the alarm again."""
+    index = (await desk.submit(POISON)).index
+    await desk.submit(HARMLESS)
+    await desk.ask(f"POST /deadletters/{index}/drop")
+    desk.tiny.answer = hang
+    await desk.process.kill()
+    await until(lambda: desk.copy.applier.current_index > index)
+    assert await desk.rows() == []
+    assert desk.letters.summary() == NOTHING
 
 
 async def test_two_who_retry_one_letter_have_it_executed_once(desk: Desk) -> None:

@@ -131,7 +131,8 @@ class DeadLetters:
         kept, halting = {**self._applier.sessions.letters}, self._rulings.halting
         if halting is not None and (halting.blamed not in kept or kept[halting.blamed].cause == "alone"):
             kept[halting.blamed] = self._unreached(halting)  # this copy may never get to where writes stop
-        letters = [*kept.values()]
+        applied = self._applier.applied  # a replay meets old letters again, long before their drops
+        letters = [each for each in kept.values() if not self._rulings.is_dropped_after(each.index, applied)]
         if self._rulings.fatal is not None:
             return [*letters, self._rulings.fatal]
         index = self._awaits_operator

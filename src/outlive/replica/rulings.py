@@ -232,6 +232,10 @@ class Rulings:
         """Say whether the note at index `at` is one by which an operator sets a command aside."""
         return at in self._set_aside_notes
 
+    def is_dropped_after(self, index: Index, applied: Index) -> bool:
+        """Say whether a note after `applied` drops the letter of a command, and writes are not refused for it again."""
+        return self._dropped_at.get(index, 0) > applied and not self.halts.is_in_force(index)
+
     def reported(self, index: Index) -> dict[ReplicaId, bytes]:
         """Return the answers that replicas have reported for a command. An empty one means: never, and it won't."""
         return {replica: report.answer for replica, report in self._reports.get(index, {}).items()}
@@ -374,6 +378,8 @@ class Rulings:
         """Commands that succeeded only for lack of state. Held to that, no copy could start early after the drop."""
         self._dealt_with = {*self._before.dealt_with}
         """Commands of which an operator has said that writes go on."""
+        self._dropped_at: dict[Index, Index] = {}
+        """By command, the last note that has dropped its letter."""
         self.unable = {
             replica: Unrepeatable(replica, index, b"", "", undone=True)
             for replica, index in self._before.undone.items()
@@ -459,6 +465,7 @@ class Rulings:
         But what clients were told of is lost only if most copies lack it, or should never have accepted it.
         """
         lost = self._most_lack_a_write(index) or index in self._wrong_successes
+        self._dropped_at[index] = at
         if for_good:
             self._dealt_with.add(index)
         if self._disowned is not None and self._disowned.index == index:
