@@ -58,27 +58,33 @@ class MessageCodec:
             message = self._decoder.decode(data)
         except UNDECODABLE as error:
             raise Misbehaviour(f"undecodable message of {len(data)} bytes: {error}") from error
-        if not _plausible(message):
+        if not _plausible(msgspec.structs.astuple(message)):
             raise Misbehaviour(
                 f"message {type(message).__name__} holds a number outside 0..2**62, or a batch that can't be one"
             )
         return message
 
 
-def _plausible(value: Any) -> bool:
+def _plausible(values: tuple[Any, ...]) -> bool:
     """Say whether all numbers in a message are counters, and no batch claims more commands than it has bytes.
 
     Counters of the cores never reach 2**62: a larger one would let one bad message exhaust all ballots for good.
     """
-    if isinstance(value, int):
-        return 0 <= value <= COUNTER_MAX
+    for value in values:  # a call for each would cost more than the decoding does
+        if isinstance(value, int):
+            if not 0 <= value <= COUNTER_MAX:
+                return False
+        elif type(value) is not bytes and not _plausible_inside(value):
+            return False
+    return True
+
+
+def _plausible_inside(value: Any) -> bool:
     if isinstance(value, Batch):
         return 0 <= value.size <= len(value.payload) if value.size else _changes_nothing_or_members(value)
     if isinstance(value, tuple):
-        return all(map(_plausible, value))
-    if isinstance(value, msgspec.Struct):
-        return all(map(_plausible, msgspec.structs.astuple(value)))
-    return True
+        return _plausible(value)
+    return not isinstance(value, msgspec.Struct) or _plausible(msgspec.structs.astuple(value))
 
 
 def _changes_nothing_or_members(batch: Batch) -> bool:

@@ -265,6 +265,8 @@ def _hides_a_write(request: Request) -> bool:
 
     As a read it would change one copy alone. Ordered, any client could stop all writes by a page that shows the time.
     """
+    if _REROUTING.isdisjoint(request.values):
+        return False
     named = ((request.get(name) or b"").upper() for name in METHOD_OVERRIDES if name in request.values)
     return any(method not in SAFE_METHODS and method != request.method for method in named)
 

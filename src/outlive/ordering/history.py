@@ -62,6 +62,8 @@ class History:
         """
         if after < self.base.slot:
             raise LogTrimmed(f"slot {after + 1} is no longer in the log, which begins after slot {self.base.slot}")
+        if after >= self.last:
+            return []
         first = after + 1
         if first >= self._cache_first:
             last = min(self.last, after + limits.DELIVERY_SLOTS_MAX)

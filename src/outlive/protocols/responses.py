@@ -8,6 +8,7 @@ asked for is an outcome without a body, and what follows it is nobody's here (`t
 
 from __future__ import annotations
 
+import functools
 import re
 from collections import deque
 from http import HTTPStatus
@@ -37,6 +38,8 @@ _HEAD = re.compile(_STATUS_LINE + b"(" + FIELD_LINES + rb")\r\n")
 _GOOD_STATUS_LINE = re.compile(_STATUS_LINE)
 _FIELDS_MAX = 2**31
 """Fields of an answer are bounded by the size of its head alone: Set-Cookie may come often."""
+_HEADS_CACHED = 64
+"""Within one second, most services answer with one of a few heads."""
 
 _EVENTS = re.compile(rb"^content-type:[ \t]*text/event-stream", re.IGNORECASE | re.MULTILINE)
 _LEFT_OUT = HOP_BY_HOP | {b"content-length"}
@@ -169,25 +172,15 @@ class ResponseParser:
         if status < 200:
             self._on_interim(status)
             return
-        fields, values = split_fields(block)
-        if len(values) != len(fields):
-            _refuse_repeated(fields)
-        left_out = self._on_connection(fields, values, http10)
-        bodiless = method == b"HEAD" or status in (204, 304)
-        self._length = _framing(values, http10, self._limits.response_body_bytes_max, checked=not bodiless)
-        if bodiless:
-            self._length = 0
-            if b"transfer-encoding" in values or values.get(b"content-length", b"0") != b"0":
-                self.keep_alive = False  # some services send a body all the same, which would begin the next answer
-            if status != 204:
-                left_out = left_out - {b"content-length"}  # it describes a body that is not sent
-        self._headed = status, field_lines(fields, left_out, _OURS)
+        body_max = self._limits.response_body_bytes_max
+        lines, self._length, self.keep_alive = _read_head(method, status, http10, block, body_max)
+        self._headed = status, lines
         if self._events and status == 200 and self._length < 0 and self.in_events:
             self._go_on(b"Transfer-Encoding: chunked\r\n" if self._length == _CHUNKED else b"")
 
     def _on_switching(self, block: bytes, accept: bytes) -> None:
         fields, values = split_fields(block)
-        left_out = self._on_connection(fields, values, http10=False)
+        left_out, _ = _read_connection(fields, values, http10=False)
         check_switching(fields, accept)
         self._headed = 101, field_lines(fields, left_out, _OURS)
         self._go_on(b"")
@@ -202,15 +195,6 @@ class ResponseParser:
         self._interim_left -= 1
         if status == 101 or self._interim_left < 0:
             raise Malformed("an upgrade nobody asked for, or too many interim answers (RFC 9110 §15.2)")
-
-    def _on_connection(self, fields: list[Field], values: dict[bytes, bytes], http10: bool) -> frozenset[bytes]:
-        """Note whether the connection goes on, and return the names of the fields that end here."""
-        self.keep_alive = not http10
-        if b"connection" not in values:
-            return _LEFT_OUT
-        options = connection_options(combined(fields, b"connection"))
-        self.keep_alive = b"close" not in options and (not http10 or b"keep-alive" in options)
-        return _LEFT_OUT | options
 
     def _read_body(self, status: int, head: bytes) -> Outcome | None:
         buffer = self._buffer
@@ -266,6 +250,32 @@ def response_bytes(outcome: Outcome, extra: bytes, *, head_only: bool, close: bo
         ending,
         b"" if head_only else body,
     )
+
+
+@functools.lru_cache(maxsize=_HEADS_CACHED)
+def _read_head(method: bytes, status: int, http10: bool, block: bytes, body_max: int) -> tuple[bytes, int, bool]:
+    """Return the field lines to pass on, the length of the body, and whether the connection goes on."""
+    fields, values = split_fields(block)
+    if len(values) != len(fields):
+        _refuse_repeated(fields)
+    left_out, keep_alive = _read_connection(fields, values, http10)
+    bodiless = method == b"HEAD" or status in (204, 304)
+    length = _framing(values, http10, body_max, checked=not bodiless)
+    if bodiless:
+        length = 0
+        if b"transfer-encoding" in values or values.get(b"content-length", b"0") != b"0":
+            keep_alive = False  # some services send a body all the same, which would begin the next answer
+        if status != 204:
+            left_out = left_out - {b"content-length"}  # it describes a body that is not sent
+    return field_lines(fields, left_out, _OURS), length, keep_alive
+
+
+def _read_connection(fields: list[Field], values: dict[bytes, bytes], http10: bool) -> tuple[frozenset[bytes], bool]:
+    """Return the names of the fields that end here, and whether the connection goes on."""
+    if b"connection" not in values:
+        return _LEFT_OUT, not http10
+    options = connection_options(combined(fields, b"connection"))
+    return _LEFT_OUT | options, b"close" not in options and (not http10 or b"keep-alive" in options)
 
 
 def _refuse_repeated(fields: list[Field]) -> None:

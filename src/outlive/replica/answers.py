@@ -155,7 +155,7 @@ class AnswerDigest:
 
 def to_request(request_id: bytes, digest: bytes) -> bytes:
     """Return the digest of an answer to the request with this id."""
-    return digest if status_of(digest) >= 500 else digest[:2] + request_id[:2] + digest[4:]
+    return digest if digest >= _SERVER_ERROR else digest[:2] + request_id[:2] + digest[4:]
 
 
 def differing_part(one: bytes, other: bytes, parts: Iterable[str]) -> str:
@@ -230,6 +230,8 @@ def is_undone(agreed: bytes, ours: bytes, parts: Iterable[str]) -> bool:
 
 def any_server_error(digests: bytes) -> bool:
     """Say whether a 5xx is among these answers."""
+    if len(digests) == DIGEST_BYTES:  # asked for each command
+        return digests >= _SERVER_ERROR
     return any(
         digests[start : start + _STATUS_BYTES] >= _SERVER_ERROR for start in range(0, len(digests), DIGEST_BYTES)
     )
@@ -329,6 +331,8 @@ def told_by_majority(told: Collection[bytes], majority: int) -> bytes:
 
     If a majority has forgotten an answer, and nobody tells one, UNKNOWN is agreed.
     """
+    if len(told) >= majority and len(alike := {*told}) == 1:
+        return alike.pop()
     counts = Counter(digests[:DIGEST_BYTES] for digests in told)
     forgotten = counts.pop(UNKNOWN, 0)
     digest, count = max(counts.items(), key=lambda item: item[1], default=(UNKNOWN, forgotten))
@@ -350,17 +354,14 @@ class Ledger:
 
     def __init__(self, first: Index, digests: bytes = b"") -> None:
         self.first = first
-        self._data = bytearray(digests)
-
-    @property
-    def last(self) -> Index:
+        self.last = first + len(digests) // DIGEST_BYTES - 1
         """The last index held; `first - 1` if there is none."""
-        return self.first + len(self._data) // DIGEST_BYTES - 1
+        self._data = bytearray(digests)
 
     def get(self, index: Index) -> bytes:
         """Return the digest at `index`; UNKNOWN where none is held."""
         start = (index - self.first) * DIGEST_BYTES
-        return bytes(self._data[start : start + DIGEST_BYTES]) or UNKNOWN if start >= 0 else UNKNOWN
+        return bytes(self._data[start : start + DIGEST_BYTES]) if self.first <= index <= self.last else UNKNOWN
 
     def server_errors(self, first: Index, last: Index) -> dict[Index, int]:
         """Return the statuses from `first` to `last` that are 5xx."""
@@ -375,7 +376,9 @@ class Ledger:
     def run(self, first: Index, last: Index) -> bytes:
         """Return the digests from `first`, which is not before the first one held, up to `last` or the end."""
         assert first >= self.first, (first, self.first)
-        return bytes(self._data[(first - self.first) * DIGEST_BYTES : max(0, last + 1 - self.first) * DIGEST_BYTES])
+        if first > last or first > self.last:
+            return b""
+        return bytes(self._data[(first - self.first) * DIGEST_BYTES : (last + 1 - self.first) * DIGEST_BYTES])
 
     def last_answer_to(self, request_ids: Iterable[bytes], after: Index) -> Index:
         """Return how far the answers after an index are seen to be to these requests. Not all digests tell.
@@ -397,13 +400,15 @@ class Ledger:
         assert self.first <= first <= self.last + 1, (first, self.first, self.last)
         start = (first - self.first) * DIGEST_BYTES
         self._data[start : start + len(digests)] = digests
+        self.last = self.first + len(self._data) // DIGEST_BYTES - 1
 
     def cut(self, last: Index) -> None:
         """Drop what comes after `last`."""
-        del self._data[max(0, last + 1 - self.first) * DIGEST_BYTES :]
+        self.last = max(self.first - 1, min(self.last, last))
+        del self._data[(self.last + 1 - self.first) * DIGEST_BYTES :]
 
     def forget(self, last: Index) -> None:
         """Drop what comes before and at `last`."""
         if last >= self.first:
             del self._data[: (last + 1 - self.first) * DIGEST_BYTES]
-            self.first = last + 1
+            self.first, self.last = last + 1, max(self.last, last)

@@ -202,7 +202,7 @@ class KeptLedger(Ledger):
                 self.forgotten_until = None
                 break
             if place == _HEAD.size:
-                self.first = first
+                super().forget(first - 1)
             super().put(first, data[end - count * DIGEST_BYTES : end])
             super().cut(first + count - 1)
             self.agreed_at_start, place = agreed, end

@@ -219,6 +219,8 @@ class LogAhead:
         """Return who voted when the command at `index` was ordered, and since; none if it was not read."""
         if not self._electorates[0][0] <= index <= self.known:
             return []
+        if index >= self._electorates[-1][0]:
+            return [self.electorate]
         ends = [first for first, _ in self._electorates[1:]] + [FOR_EVER]
         return [electorate for (_, electorate), end in zip(self._electorates, ends, strict=True) if index < end]
 

@@ -93,11 +93,12 @@ class Peer:
         A peer that `retries` a 5xx where the agreed answer is forgotten will give the later answers anew, too.
         """
         first = max(self.told.first, agreed.first)
-        told, ours = self.told.run(first, last), agreed.run(first, last)
-        in_doubt = retries and UNKNOWN in ours and first_unheard_error(ours, told) is not None
-        is_wrong = matching_count(told, ours) < len(told) // DIGEST_BYTES
-        if in_doubt or is_wrong or self._has_executed_set_aside(agreed, max(first, self.agreed + 1), last):
-            self.told = Ledger(last + 1)
+        told = self.told.run(first, last)
+        if told and told != (ours := agreed.run(first, last)):
+            in_doubt = retries and UNKNOWN in ours and first_unheard_error(ours, told) is not None
+            is_wrong = matching_count(told, ours) < len(told) // DIGEST_BYTES
+            if in_doubt or is_wrong or self._has_executed_set_aside(agreed, max(first, self.agreed + 1), last):
+                self.told = Ledger(last + 1)
         self.told.forget(last)
 
     def _has_executed_set_aside(self, agreed: Ledger, first: Index, last: Index) -> bool:

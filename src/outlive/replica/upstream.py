@@ -73,9 +73,9 @@ P = TypeVar("P", bound=asyncio.Protocol)
 
 def _may_send_more(outcome: Outcome) -> bool:
     """Say whether this server is known to send bytes after such an answer, which would be taken for the next one."""
-    return bool(
-        _LOOSE_FRAMING.search(outcome.head) or (outcome.status in (204, 304) and _GUNICORN.search(outcome.head))
-    )
+    if b" python/" in outcome.head.lower() and _LOOSE_FRAMING.search(outcome.head):  # the pattern alone is slow
+        return True
+    return outcome.status in (204, 304) and bool(_GUNICORN.search(outcome.head))
 
 
 def _left_in(transport: asyncio.Transport) -> bytes:

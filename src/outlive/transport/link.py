@@ -150,7 +150,8 @@ class Link:
             self._counts.sent_frames += len(self._queued)
             self._counts.sent_bytes += self._queued_bytes
             self._queued, self._queued_bytes = [], 0
-        self.flush_state()
+        if self._state:
+            self.flush_state()
 
     def flush_state(self) -> None:
         """Write STATE until something is unsent."""
