@@ -11,6 +11,7 @@ import sys
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from zlib import crc32
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
 _CURED_BY_FLATTENING = (errno.EACCES, errno.EPERM, errno.EMFILE)
@@ -32,6 +33,17 @@ def replace_file(path: Path, data: bytes, mode: int | None = None) -> None:
         os.fsync(descriptor)
     draft.replace(path)
     fsync_path(path.parent)
+
+
+def with_checksum(data: bytes) -> bytes:
+    """Return the contents for a small file in which a flipped bit must not pass."""
+    return b"%b crc %08x" % (data, crc32(data))
+
+
+def without_checksum(contents: bytes) -> bytes:
+    """Return the data. A checksum that does not fit stays on, so that parsing fails. Earlier builds wrote none."""
+    data = contents.rpartition(b" crc ")[0]
+    return data if with_checksum(data) == contents else contents
 
 
 def remove_tree(path: Path) -> None:

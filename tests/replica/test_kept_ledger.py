@@ -13,7 +13,7 @@ from tests.replica.parts import no_room
 
 from outlive.errors import StorageBroken
 from outlive.replica import kept_ledger
-from outlive.replica.answers import DIGEST_BYTES, SAID_503, Ledger, to_request
+from outlive.replica.answers import DIGEST_BYTES, NOT_EXECUTED, SAID_503, UNKNOWN, Ledger, to_request
 from outlive.replica.kept_ledger import KeptLedger, cut_file
 from outlive.sim.power import Power
 
@@ -80,30 +80,62 @@ def test_whatever_changed_the_file_tells_it(
     assert held(ledger) == held(plain)
 
 
-def test_a_change_that_was_cut_short_is_not_taken(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    ledger = opened(file, first_life=True)
+def three_changes(file: Path) -> tuple[KeptLedger, list[bytes]]:
+    """Return the ledger, and the file after each."""
+    ledger, stages = opened(file, first_life=True), []
     for number in (1, 2, 3):
         ledger.put(number, digests(number))
         ledger.keep(0)
-    whole = file.read_bytes()
-    file.write_bytes(whole[:-1])  # by a kill
+        stages.append(file.read_bytes())
+    return ledger, stages
+
+
+def test_a_change_that_a_kill_has_cut_short_is_not_taken(file: Path) -> None:
+    _, (_, before, whole) = three_changes(file)
+    file.write_bytes(before + whole[len(before) : -1])
     assert (held(opened(file)), opened(file).forgotten_until) == ((1, digests(1, 2)), None)
-    monkeypatch.setattr(kept_ledger, "cache_id", lambda directory: "x" * 36)  # by a power cut
-    for length in range(len(whole)):
-        file.write_bytes(whole[:length] + bytes(len(whole) - length))
-        first, told = held(opened(file))
-        assert first == 1
-        assert digests(1, 2, 3).startswith(told)
 
 
-def test_a_flipped_bit_is_refused(file: Path) -> None:
+def test_a_power_cut_may_take_what_was_not_synced(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    _, (synced, _, whole) = three_changes(file)
+    monkeypatch.setattr(kept_ledger, "cache_id", lambda directory: "x" * 36)
+    for length in range(len(synced), len(whole)):
+        for rest in (b"", bytes(len(whole) - length)):
+            file.write_bytes(whole[:length] + rest)
+            assert held(opened(file)) in ((1, digests(1)), (1, digests(1, 2)))
+
+
+@pytest.mark.parametrize("power_cut", [False, True])
+def test_any_other_damage_is_refused(file: Path, monkeypatch: pytest.MonkeyPatch, power_cut: bool) -> None:
     """Without the answers behind it, this copy could help another answer to a majority."""
-    ledger = opened(file, first_life=True)
-    ledger.put(1, digests(1))
-    ledger.keep(1)
-    file.write_bytes(file.read_bytes()[:-1] + b"\3")
-    with pytest.raises(StorageBroken, match="damaged"):
-        opened(file)
+    ledger, _ = three_changes(file)
+    if power_cut:
+        ledger.sync()
+        ledger.keep(0)
+        monkeypatch.setattr(kept_ledger, "cache_id", lambda directory: "x" * 36)
+    whole = file.read_bytes()
+    for at, byte in enumerate(whole):
+        for rest in (b"", bytes(len(whole) - at), bytes([byte ^ 1]) + whole[at + 1 :]):
+            file.write_bytes(whole[:at] + rest)
+            with pytest.raises(StorageBroken, match="damaged"):
+                opened(file)
+
+
+def test_an_idle_ledger_comes_to_rest(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    ledger, _ = three_changes(file)
+    ledger.sync()
+    ledger.mark(0)
+    monkeypatch.setattr(kept_ledger, "fsync_path", lambda path: pytest.fail("synced again"))
+    monkeypatch.setattr(kept_ledger, "_append", lambda *_: pytest.fail("written again"))
+    ledger.sync()
+    ledger.mark(0)
+
+
+def test_the_file_of_an_earlier_build_is_read(file: Path) -> None:
+    """Its head has neither lengths nor a checksum."""
+    _, (*_, whole) = three_changes(file)
+    file.write_bytes(whole[:60] + whole[80:])
+    assert (held(opened(file)), opened(file).forgotten_until) == ((1, digests(1, 2, 3)), 0)
 
 
 def test_damage_after_a_clean_stop_does_not_pass_for_a_kill(file: Path) -> None:
@@ -209,7 +241,7 @@ def test_a_file_that_tells_too_little_still_tells_what_it_had(file: Path, monkey
     ledger.put(1, digests(1))
     ledger.keep(0)
     with monkeypatch.context() as full, capture_logs() as logs:
-        full.setattr(os, "write", refuse)
+        full.setattr(os, "pwrite", refuse)
         full.setattr(kept_ledger, "replace_file", refuse)
         for number in (2, 3):
             ledger.put(number, digests(number))
@@ -250,6 +282,22 @@ def test_a_rescue_keeps_the_answers_to_what_was_voted_for(file: Path, voted: byt
     assert marks == [failure for failure in (2, 4) if failure > last][:1]
 
 
+@pytest.mark.parametrize("before", [NOT_EXECUTED, UNKNOWN])
+def test_a_rescue_keeps_a_failure_after_a_command_without_an_answer(file: Path, before: bytes) -> None:
+    """It would be executed, though its client was told that it had failed."""
+    first = opened(file, first_life=True)
+    first.put(1, before + SAID_503 + NOT_EXECUTED)
+    first.settle(3)
+    cut_file(file, KIND, 0, [b"aa", b"aa", b"bb"], lambda index: None)
+    assert opened(file).last == 3
+
+
+def test_a_rescue_makes_up_for_a_missing_file(file: Path) -> None:
+    marks: list[int] = []
+    cut_file(file, KIND, 3, (), marks.append)
+    assert (file.exists(), marks) == (True, [1])
+
+
 def test_a_rescue_says_that_it_drops_a_damaged_file(file: Path) -> None:
     first = opened(file, first_life=True)
     first.put(1, digests(1, 2, 3))
@@ -258,6 +306,7 @@ def test_a_rescue_says_that_it_drops_a_damaged_file(file: Path) -> None:
     marks: list[int] = []
     with capture_logs() as said:
         cut_file(file, KIND, 3, (), marks.append)
-    assert not file.exists()
+    assert file.exists()
+    assert opened(file).last == 0
     assert marks == [1]
     assert [line["why"].startswith("damaged") for line in said] == [True]

@@ -13,6 +13,7 @@ from tests.replica.parts import WORLD, MemoryOrdering, batch_of, command, no_roo
 from tests.replica.three import ONE, THREE, TWO, Three, answer, digest_of
 
 from outlive import limits
+from outlive.errors import StorageBroken
 from outlive.replica import kept_ledger, majority
 from outlive.replica.agreement import FAILS_AGAIN
 from outlive.replica.answers import NOT_EXECUTED, UNKNOWN
@@ -80,9 +81,11 @@ async def test_a_rescue_right_after_a_kill_keeps_the_answers_that_have_left(tmp_
     assert Three(left.parent, 2).views[ONE].agreement.is_agreed_failure(1)
 
 
-def test_a_replica_that_never_kept_answers_has_none_to_forget(tmp_path: Path) -> None:
+def test_a_replica_whose_answers_are_gone_may_start_once_it_is_rescued(tmp_path: Path) -> None:
+    with pytest.raises(StorageBroken, match="is gone"):
+        majority.refuse_without_answers(tmp_path / "answers")
     majority.forget_lost_answers(2, (), tmp_path / "answers", ())
-    assert not [*tmp_path.iterdir()]
+    majority.refuse_without_answers(tmp_path / "answers")
 
 
 @pytest.mark.parametrize("rescued", [True, False])

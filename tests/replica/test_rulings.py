@@ -16,6 +16,7 @@ from tests.replica.parts import batch_of, command, until
 from tests.replica.three import ONE, THREE, TWO, Three
 
 from outlive import limits
+from outlive.durable import without_checksum
 from outlive.errors import LogsDiffer, StorageBroken
 from outlive.replica.answers import AnswerDigest
 from outlive.replica.letters import letter
@@ -411,6 +412,15 @@ async def test_a_report_is_stood_by_after_a_restart(three: Three) -> None:
     await until(lambda: causes(three) == ["silent"] * 3)
 
 
+async def test_a_flipped_bit_does_not_move_a_report_to_another_command(three: Three, tmp_path: Path) -> None:
+    three.views[TWO].rulings.failed(1, "silent")
+    await until(lambda: len(three.log) == 4)
+    reports = tmp_path / "r2" / "reports"
+    reports.write_bytes(reports.read_bytes().replace(b"\1", b"\3", 1))
+    with pytest.raises(StorageBroken, match="damaged"):
+        three.start(TWO, first_life=False)
+
+
 async def test_a_report_is_let_go_only_once_the_disk_knows_what_came_of_it(
     three: Three, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -422,7 +432,7 @@ async def test_a_report_is_let_go_only_once_the_disk_knows_what_came_of_it(
     monkeypatch.setattr("outlive.replica.kept_ledger.fsync_path", lambda path: durable.append(ledger.read_bytes()))
     for me in (ONE, TWO):
         three.views[me].rulings.failed(1, "silent")
-    await until(lambda: causes(three) == ["silent"] * 3 and len(reports.read_bytes()) == 1)
+    await until(lambda: causes(three) == ["silent"] * 3 and len(without_checksum(reports.read_bytes())) == 1)
     three.views.pop(ONE).close()
     ledger.write_bytes(durable[-1])
     del three.log[3:]

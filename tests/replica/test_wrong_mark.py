@@ -28,6 +28,13 @@ def test_a_mark_that_was_cleared_does_not_come_back(tmp_path: Path) -> None:
     assert WrongMark(tmp_path).at == 0
 
 
+def test_a_flipped_bit_does_not_move_the_mark_on(tmp_path: Path) -> None:
+    mark_stopped(tmp_path, 4)
+    file = tmp_path / "wrong"
+    file.write_bytes(b"5" + file.read_bytes()[1:])
+    assert WrongMark(tmp_path).at == HALF_BUILT
+
+
 async def test_it_is_kept_as_soon_as_the_disk_takes_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REPROPOSE_SECONDS", 0.01)
     monkeypatch.setattr(wrong_mark, "replace_file", no_room)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 from pathlib import Path
 
 import pytest
@@ -72,8 +73,10 @@ def test_copies_are_equal_once_an_operator_has_writes_go_on(services: Services, 
 
 
 def test_copies_whose_ledgers_disagree_are_found_without_a_write(services: Services, lock: Path, prices: Path) -> None:
-    """Two replicas lose their answers, and sell what had failed. The third holds what the client was told."""
+    """Two ledgers are set back, and their copies sell what had failed. The third holds what the client was told."""
     shop = services.uvicorn("shop")
+    shop.settled()
+    empty = ledger_of(shop, "r1").read_bytes()
     with PersistentClient(shop.urls()) as client:
         lock.touch()
         assert sell(client, "milk") == 500
@@ -82,7 +85,7 @@ def test_copies_whose_ledgers_disagree_are_found_without_a_write(services: Servi
     shop.command("r3", "pause")
     for name in ("r1", "r2"):
         shop.command(name, "pause")
-        (shop.data_dir / name / "data" / "answers" / "ledger").unlink()
+        ledger_of(shop, name).write_bytes(empty)
     for name in ("r1", "r2"):
         shop.kill(name, "sidecar")
     eventually(lambda: {shop.replica(name).state for name in ("r1", "r2")} == {"ready"}, 60, "two serve again")
@@ -90,6 +93,23 @@ def test_copies_whose_ledgers_disagree_are_found_without_a_write(services: Servi
     ends = "most copies gave other answers"
     eventually(lambda: len(re.findall(rf"r3 \|.*{ends}", shop.log())) > 1, 60, "r3 ends, and does so again")
     assert not re.search(r"r3 \|.*state=ready", shop.log().partition(ends)[2])
+
+
+def test_a_replica_whose_ledger_is_gone_stays_away(services: Services, lock: Path, prices: Path) -> None:
+    """Together with one that was behind, it would agree anew on what had failed."""
+    shop = services.uvicorn("shop")
+    with PersistentClient(shop.urls()) as client:
+        for name in ("tea", "milk", "salt"):
+            sell(client, name)
+            shop.settled()
+    shop.command("r1", "pause")
+    shutil.rmtree(ledger_of(shop, "r1").parent)
+    shop.kill("r1", "sidecar")
+    eventually(lambda: re.search(r"r1 \|.*record of answers is gone", shop.log()), 60, "r1 says why it ends")
+
+
+def ledger_of(cluster: Cluster, name: str) -> Path:
+    return cluster.data_dir / name / "data" / "answers" / "ledger"
 
 
 def refused_because_of(cluster: Cluster, request: str) -> str:

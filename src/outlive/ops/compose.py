@@ -38,7 +38,7 @@ from outlive.replica import grace, misread
 from outlive.replica.checkpoints import Schedule
 from outlive.replica.desk import AnswerDesk, World
 from outlive.replica.drivers import CommandDriver, DirectoryDriver, HttpDriver, StateDriver
-from outlive.replica.majority import DIRECTORY_NAME, MajorityOptions
+from outlive.replica.majority import DIRECTORY_NAME, MajorityOptions, refuse_without_answers
 from outlive.replica.options import CopyOptions
 from outlive.replica.place import Place
 from outlive.replica.processes import Processes, processes_of
@@ -280,6 +280,8 @@ def copy(
     """The copy of the service, and all that keeps it identical to the others."""
     options = copy_options(config, first_life=order.first_life)
     options = options._replace(passes_max=share.passed, tunnels_max=share.tunnels)
+    if order.status().point:
+        refuse_without_answers(options.answers)
     process = service(config)
     world = World(lambda: time.time_ns() // 1_000_000, random.SystemRandom())
     kept = saving(config)

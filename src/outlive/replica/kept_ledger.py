@@ -8,7 +8,12 @@ disk has it about a second later. After a power cut the last changes may be miss
 have been more. Only a server error waits for the disk, and in state `contract` a 4xx. A replay may not give it again:
 the request would succeed then, and could take the place of a write that was answered later.
 
-    file      kind of digests, id of the page cache, `forgotten_until`, changes
+Any other loss is damage, and the replica stays away. Together with one that was behind, it would agree on new answers.
+To tell the two apart, the head says how long the file is, and how much of that was synced. It lies within one sector,
+and is overwritten in place after each change.
+
+    file      head, changes
+    head      kind of digests, id of the page cache, `forgotten_until`, bytes written, bytes synced, CRC-32 of these
     change    CRC-32 of the rest, index up to which all is agreed, first index, number of digests, digests
 """
 
@@ -17,6 +22,7 @@ from __future__ import annotations
 import os
 import struct
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from pathlib import Path
 from zlib import crc32
 
@@ -31,13 +37,25 @@ from outlive.types import Index
 
 log = structlog.get_logger(room="replica")
 
-_HEAD = struct.Struct(">16s36sQ")
+_HEAD = struct.Struct(">16s36sQQQ")
+_OLD_HEAD = struct.Struct(">16s36sQ")
+"""Earlier builds wrote no lengths, and no checksum."""
 _CRC = struct.Struct(">I")
 _CHANGE = struct.Struct(">QQI")
 _SETTLED = bytes(36)
 """In place of the id of the page cache: all has reached the disk."""
 _NOT_KNOWN = (1 << 64) - 1
 _OUTDATED, _OUTVOTED = ".outdated", ".outvoted"
+_REJOIN = "let this replica rejoin as a new member; if most replicas say so, rescue one"
+
+
+@dataclass
+class _Lengths:
+    """Of one file, in bytes. The next gets its own, so that a sync which is still under way can't vouch for it."""
+
+    written: int
+    synced: int
+    synced_in_head: int
 
 
 class KeptLedger(Ledger):
@@ -66,8 +84,7 @@ class KeptLedger(Ledger):
         self._anew = True
         """The file has to be written anew."""
         self._failing = False
-        self._synced = True
-        """The disk has all that was written."""
+        self._lengths = _Lengths(0, 0, 0)
         self.urgent = False
         """The disk lacks something that it must have before anybody hears of it."""
         self._load()
@@ -98,15 +115,13 @@ class KeptLedger(Ledger):
 
     def keep(self, agreed: Index) -> None:
         """Have the file tell what is held here. If that fails, it is put aside until it can be written anew."""
-        if self._changed is None and not self._anew:
+        if self._changed is None and not self._anew and self._lengths.synced == self._lengths.synced_in_head:
             return
         try:
             if self._anew:
-                replace_file(self._path, self._head(self._cache) + self._change(agreed, self.first), 0o600)
+                self._replace(agreed, self._cache)
             else:
-                _append(self._path, self._change(agreed, self._changed or self.first))
-                if self.urgent:
-                    fsync_path(self._path)
+                self._extend(self._change(agreed, self._changed) if self._changed else b"")
         except OSError as error:
             if not self._failing:
                 log.error("answers can't be kept", file=str(self._path), why=error.strerror)
@@ -115,7 +130,7 @@ class KeptLedger(Ledger):
         else:
             if self._anew:
                 self._outdated.unlink(missing_ok=True)
-            self._anew = self._failing = self._synced = self.urgent = False
+            self._anew = self._failing = self.urgent = False
             self._changed = None
 
     def _put_aside(self) -> None:
@@ -144,10 +159,9 @@ class KeptLedger(Ledger):
 
     def sync(self) -> None:
         """Have the disk take what was written; blocks."""
-        if not self._synced:
-            self._synced = True
+        if self._lengths.synced < self._lengths.written and not self._anew:
             try:
-                fsync_path(self._path)
+                self._sync()
             except OSError as error:
                 self._anew = True  # the kernel may have dropped what it could not write
                 log.warning("answers may be forgotten in a power cut", file=str(self._path), why=error.strerror)
@@ -162,12 +176,35 @@ class KeptLedger(Ledger):
 
     def write_whole(self, agreed: Index) -> None:
         """Write the file anew, as one that a power cut can't shorten. Raises OSError."""
-        replace_file(self._path, self._head(_SETTLED) + self._change(agreed, self.first), 0o600)
+        self._anew = True  # nothing may be appended to that
+        self._replace(agreed, _SETTLED)
 
     # --- the file ----------------------------------------------------------------------------------------------------
 
-    def _head(self, cache: bytes) -> bytes:
-        return _HEAD.pack(self.kind, cache, _NOT_KNOWN if self.forgotten_until is None else self.forgotten_until)
+    def _replace(self, agreed: Index, cache: bytes) -> None:
+        change = self._change(agreed, self.first)
+        length = _HEAD.size + _CRC.size + len(change)
+        replace_file(self._path, self._head(cache, length, length) + change, 0o600)
+        self._lengths = _Lengths(length, length, length)
+
+    def _extend(self, change: bytes) -> None:
+        lengths = self._lengths
+        end, synced = lengths.written + len(change), lengths.synced
+        _append(self._path, lengths.written, change, self._head(self._cache, end, synced))
+        lengths.written, lengths.synced_in_head = end, synced
+        if self.urgent:
+            self._sync()
+
+    def _sync(self) -> None:
+        lengths = self._lengths
+        written = lengths.written
+        fsync_path(self._path)
+        lengths.synced = written
+
+    def _head(self, cache: bytes, written: int, synced: int) -> bytes:
+        forgotten = _NOT_KNOWN if self.forgotten_until is None else self.forgotten_until
+        head = _HEAD.pack(self.kind, cache, forgotten, written, synced)
+        return head + _CRC.pack(crc32(head))
 
     def _change(self, agreed: Index, first: Index) -> bytes:
         digests = self.run(first, self.last)
@@ -182,44 +219,58 @@ class KeptLedger(Ledger):
             data = (self._path if is_current else self._outdated).read_bytes()
         except FileNotFoundError:
             return
-        if len(data) < _HEAD.size:
-            return
-        kind, cache, forgotten = _HEAD.unpack_from(data)
+        kind, cache, forgotten, written, synced, start = _read_head(data)
         is_whole = is_current and cache in (_SETTLED, self._cache)
-        if is_whole and forgotten != _NOT_KNOWN:
-            self.forgotten_until = forgotten
-        place = _HEAD.size
-        while len(data) >= place + _CRC.size + _CHANGE.size:
-            (crc,) = _CRC.unpack_from(data, place)
-            agreed, first, count = _CHANGE.unpack_from(data, place + _CRC.size)
-            end = place + _CRC.size + _CHANGE.size + count * DIGEST_BYTES
-            if crc32(data[place + _CRC.size : end]) != crc:
-                # A power cut zeroes it. A kill cuts it short, but not once it is settled.
-                if is_whole and any(data[place:]) and (cache == _SETTLED or end <= len(data)):
-                    raise StorageBroken(
-                        f"damaged at byte {place} - {self._path}", "let this replica rejoin as a new member"
-                    )
-                self.forgotten_until = None
-                break
-            if place == _HEAD.size:
-                super().forget(first - 1)
-            super().put(first, data[end - count * DIGEST_BYTES : end])
-            super().cut(first + count - 1)
-            self.agreed_at_start, place = agreed, end
+        end = self._load_changes(data, start)
+        if end < (written if is_whole else synced):
+            raise StorageBroken(f"damaged after byte {end} - {self._path}", _REJOIN)
+        self.forgotten_until = forgotten if is_whole and end == len(data) and forgotten != _NOT_KNOWN else None
         if kind != self.kind:
             super().put(self.first, without_fields(self.run(self.first, self.agreed_at_start)))
             self.dropped_failure = self.first_failure(self.agreed_at_start + 1)
             super().cut(self.agreed_at_start)  # those that are not agreed would count as other answers
             self.forgotten_until = None
 
+    def _load_changes(self, data: bytes, start: int) -> int:
+        """Take the changes from byte `start` on that are whole; return where they end, or 0 if there is none."""
+        place = start
+        while len(data) >= place + _CRC.size + _CHANGE.size:
+            (crc,) = _CRC.unpack_from(data, place)
+            agreed, first, count = _CHANGE.unpack_from(data, place + _CRC.size)
+            end = place + _CRC.size + _CHANGE.size + count * DIGEST_BYTES
+            if crc32(data[place + _CRC.size : end]) != crc:
+                break
+            if place == start:
+                super().forget(first - 1)
+            super().put(first, data[end - count * DIGEST_BYTES : end])
+            super().cut(first + count - 1)
+            self.agreed_at_start, place = agreed, end
+        return place if place > start else 0
+
+
+def _read_head(data: bytes) -> tuple[bytes, bytes, int, int, int, int]:
+    """Return its fields, and its length. A damaged head passes for an old one, but then no change is found after it."""
+    if data.startswith(_CRC.pack(crc32(data[: _HEAD.size])), _HEAD.size):
+        return *_HEAD.unpack_from(data), _HEAD.size + _CRC.size
+    kind, cache, forgotten = _OLD_HEAD.unpack_from(data.ljust(_OLD_HEAD.size))
+    return kind, cache, forgotten, _OLD_HEAD.size, _OLD_HEAD.size, _OLD_HEAD.size
+
+
+def refuse_if_missing(path: Path) -> None:
+    """Raise StorageBroken if there is no file. A replica writes one before its log gets the first slot."""
+    if not (path.exists() or path.with_suffix(_OUTDATED).exists()):
+        raise StorageBroken(f"this replica has a log, but its record of answers is gone - {path}", _REJOIN)
+
 
 def cut_file(path: Path, kind: bytes, chosen: Index, voted: Iterable[bytes], mark: Callable[[Index], None]) -> None:
-    """Leave only agreed answers to the commands of a rescued replica in its file; none, if that is damaged.
+    """Leave only agreed answers to the commands of a rescued replica in its file; none, if that is damaged or gone.
 
     Before that, `mark` is told of the first one that goes and may be a failure.
     """
     path.with_suffix(_OUTVOTED).unlink(missing_ok=True)
     try:
+        if chosen:
+            refuse_if_missing(path)
         ledger = KeptLedger(path, kind, first_life=False)
     except StorageBroken as error:
         log.warning("all answers are dropped: a request that had failed may be executed now", why=error.what)
@@ -236,12 +287,16 @@ def cut_file(path: Path, kind: bytes, chosen: Index, voted: Iterable[bytes], mar
             return
     for file in (path, path.with_suffix(_OUTDATED)):
         file.unlink(missing_ok=True)
+    KeptLedger(path, kind, first_life=False).write_whole(0)
 
 
-def _append(path: Path, data: bytes) -> None:
-    descriptor = os.open(path, os.O_WRONLY | os.O_APPEND)
+def _append(path: Path, end: int, change: bytes, head: bytes) -> None:
+    """The head goes last, or a kill in between would look like damage."""
+    descriptor = os.open(path, os.O_WRONLY)
     try:
-        while data:
-            data = data[os.write(descriptor, data) :]
+        for place, data in ((end, change), (0, head)):
+            done = 0
+            while done < len(data):
+                done += os.pwrite(descriptor, data[done:], place + done)
     finally:
         os.close(descriptor)

@@ -21,6 +21,7 @@ import msgspec
 import structlog
 
 from outlive import limits
+from outlive.durable import fsync_path
 from outlive.errors import StorageBroken
 from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement
@@ -39,7 +40,7 @@ from outlive.replica.answers import (
 )
 from outlive.replica.broken_off import broken_off
 from outlive.replica.histories import Histories
-from outlive.replica.kept_ledger import KeptLedger, cut_file
+from outlive.replica.kept_ledger import KeptLedger, cut_file, refuse_if_missing
 from outlive.replica.last_call import FILE_NAME as LAST_CALL
 from outlive.replica.last_call import LastCall, SentCommand
 from outlive.replica.letters import Letter, letter, request_line
@@ -165,7 +166,9 @@ class Majority:
         self.digest_of = AnswerDigest(options.noise, options.places)
         self.ahead = LogAhead(ordering)
         self.directory = directory
-        directory.mkdir(exist_ok=True)
+        if not directory.exists():
+            directory.mkdir()
+            fsync_path(directory.parent)
         ledger = self._ledger = KeptLedger(directory / _LEDGER, self.digest_of.kind, first_life=options.first_life)
         self.recalled = Recalled(directory, ledger.last)
         self.last_call = LastCall(directory, is_kept=not options.first_life)
@@ -501,6 +504,11 @@ class Majority:
             self.on_rebuild(Trouble(index, why))
 
 
+def refuse_without_answers(directory: Path) -> None:
+    """Raise StorageBroken if the answers of a replica that has a log are gone."""
+    refuse_if_missing(directory / _LEDGER)
+
+
 def forget_lost_answers(chosen: Index, voted: Iterable[bytes], directory: Path, noise: Iterable[str]) -> None:
     """Drop the answers to commands that a rescued replica lacks, for others take their places. Raises OSError.
 
@@ -508,8 +516,8 @@ def forget_lost_answers(chosen: Index, voted: Iterable[bytes], directory: Path, 
     Without them a replay would execute what had failed, and give its ids to other requests. A `contract` service is
     rebuilt if a failure goes: its index would pass for proof that it has the command.
     """
-    if not directory.exists():
-        return
+    directory.mkdir(exist_ok=True)
+    fsync_path(directory.parent)
     (directory / _REPORTS).unlink(missing_ok=True)  # they were promises to replicas that are gone
     (directory / LAST_CALL).unlink(missing_ok=True)
     cut_file(directory / _LEDGER, AnswerDigest(noise).kind, chosen, voted, functools.partial(mark_stopped, directory))

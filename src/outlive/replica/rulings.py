@@ -53,7 +53,7 @@ import msgspec
 import structlog
 
 from outlive import limits
-from outlive.durable import replace_file
+from outlive.durable import replace_file, with_checksum, without_checksum
 from outlive.errors import StorageBroken
 from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement
@@ -75,7 +75,7 @@ from outlive.replica.notes import (
 from outlive.replica.retrials import IN_A_REPLAY, Retrial
 from outlive.replica.sessions import SessionTable
 from outlive.types import Index, ReplicaId
-from outlive.wire import encode_batch, encode_command
+from outlive.wire import UNDECODABLE, encode_batch, encode_command
 
 log = structlog.get_logger(room="replica")
 
@@ -347,7 +347,7 @@ class Rulings:
         while self._saved is not self._mine:
             mine = self._mine
             try:
-                await asyncio.to_thread(replace_file, self._file, _encode([*mine.values()]))
+                await asyncio.to_thread(replace_file, self._file, with_checksum(_encode([*mine.values()])))
                 self._saved = mine
             except OSError as error:
                 log.error("reports can't be kept", file=str(self._file), why=error.strerror)
@@ -573,8 +573,8 @@ def _differing(reports: Collection[Report]) -> str:
 
 def _load(file: Path) -> list[Report]:
     try:
-        return _decoder.decode(file.read_bytes())
+        return _decoder.decode(without_checksum(file.read_bytes()))
     except FileNotFoundError:
         return []
-    except msgspec.MsgspecError as error:
+    except UNDECODABLE as error:
         raise StorageBroken(f"damaged: {error} - {file}", "let this replica rejoin as a new member") from error

@@ -30,7 +30,7 @@ from pathlib import Path
 import structlog
 
 from outlive import limits
-from outlive.durable import fsync_path, replace_file
+from outlive.durable import fsync_path, replace_file, with_checksum, without_checksum
 from outlive.types import Index
 
 log = structlog.get_logger(room="replica")
@@ -62,7 +62,7 @@ class WrongMark:
         if self.at == self._kept:
             return
         try:
-            replace_file(self._file, b"%d" % self.at)
+            replace_file(self._file, with_checksum(b"%d" % self.at))
             self._kept = self.at
         except OSError as error:
             log.error("that this copy differs can't be kept", file=str(self._file), why=error.strerror)
@@ -77,13 +77,13 @@ class WrongMark:
 def mark_stopped(directory: Path, index: Index) -> None:
     """Set the mark of a replica that does not run. Raises OSError."""
     file = directory / FILE_NAME
-    replace_file(file, b"%d" % min(index, _read(file) or index))
+    replace_file(file, with_checksum(b"%d" % min(index, _read(file) or index)))
 
 
 def _read(file: Path) -> Index:
     try:
-        return int(file.read_text())
+        return int(without_checksum(file.read_bytes()))
     except FileNotFoundError:
         return 0
     except ValueError:
-        return HALF_BUILT  # there was no room to say since when
+        return HALF_BUILT  # there was no room to say since when, or it is damaged
