@@ -9,11 +9,11 @@ from typing import Any, Literal
 
 import msgspec
 import pytest
-from tests.replica.parts import TinyService
+from tests.replica.parts import TinyService, no_room
 
 from outlive import limits
 from outlive.config import AppConfig, RouteConfig, SidecarConfig, SnapshotConfig, TlsConfig
-from outlive.errors import Misuse
+from outlive.errors import Misuse, StorageBroken
 from outlive.ops import compose, tls
 from outlive.replica.answers import AnswerDigest
 from outlive.replica.apply import Mark
@@ -91,6 +91,16 @@ async def test_what_was_learnt_of_a_services_connections_is_remembered(tmp_path:
         copy.majority.close()
         await order.close()
     assert closes == [False, True]
+
+
+async def test_no_log_begins_without_a_record_of_answers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The next start would take the record for lost."""
+    monkeypatch.setattr("outlive.replica.kept_ledger.replace_file", no_room)
+    made = config(tmp_path)
+    order, mesh = compose.ordering(made, None, on_broken=lambda error: None)
+    with pytest.raises(StorageBroken, match="can't be written"):
+        compose.copy(made, order, mesh, compose.shares(made, 1 << 20), lambda seconds: None)
+    await order.close()
 
 
 async def test_only_a_service_with_files_in_its_directory_can_be_emptied(tmp_path: Path) -> None:

@@ -289,7 +289,7 @@ def test_a_rescue_keeps_a_failure_after_a_command_without_an_answer(file: Path, 
     first.put(1, before + SAID_503 + NOT_EXECUTED)
     first.settle(3)
     cut_file(file, KIND, 0, [b"aa", b"aa", b"bb"], lambda index: None)
-    assert opened(file).last == 3
+    assert opened(file).last == 2
 
 
 def test_a_rescue_makes_up_for_a_missing_file(file: Path) -> None:

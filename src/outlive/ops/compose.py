@@ -23,7 +23,7 @@ import structlog
 from outlive import limits, registry
 from outlive.addresses import is_loopback, join_address, split_address
 from outlive.config import SidecarConfig, child_environment, route_policy
-from outlive.errors import Broken, Misuse
+from outlive.errors import Broken, Misuse, StorageBroken
 from outlive.intercept.connection import Deadlines
 from outlive.intercept.front import Front, FrontOptions
 from outlive.intercept.policy import Mode
@@ -291,6 +291,8 @@ def copy(
         retire(old)  # a run without a driver may be the cure for what they lack
         log.warning("without a driver the log is executed, and old snapshots are moved to snapshots.unused")
     made = Copy(order, mesh, process, options, kept, world, observe)
+    if not (order.status().point or made.majority.agreement.secure()):  # or a later start would take it for lost
+        raise StorageBroken(f"the record of answers can't be written - {options.answers}", "check the disk")
     made.recovery.starter.can_be_emptied = place(config).uses_state_dir
     if config.state == "volatile":
         process.watches_late_workers = True

@@ -383,8 +383,8 @@ class Ledger:
     def last_answer_to(self, request_ids: Iterable[bytes], after: Index) -> Index:
         """Return how far the answers after an index are seen to be to these requests. Not all digests tell.
 
-        A 5xx does not, nor does NOT_EXECUTED. They count until a digest names another request: the client may have
-        sent its own again. If they were to another request, the one that is left out for them was never chosen there.
+        A 5xx does not, but it counts unless an earlier digest names another request: its client may have sent the
+        request again. If it was to another request, the one that is left out for it was never chosen there.
         """
         last = after
         for index, request_id in enumerate(request_ids, after + 1):
@@ -392,7 +392,7 @@ class Ledger:
             request = digest[2:4]
             if request not in (_NO_REQUEST, request_id[:2]):
                 break
-            if request != _NO_REQUEST or is_failure(digest) or digest == NOT_EXECUTED:
+            if request != _NO_REQUEST or is_failure(digest):
                 last = index
         return last
 
