@@ -165,3 +165,10 @@ def test_a_ledger_is_a_dictionary_without_gaps(steps: list[tuple[str, int, list[
             kept = {index: number for index, number in kept.items() if index > place}
         assert (ledger.first, ledger.last) == (first, first + len(kept) - 1)
         assert ledger.run(first, ledger.last) == digests(*(kept[index] for index in sorted(kept)))
+
+
+def test_only_the_order_of_fields_with_one_name_counts() -> None:
+    """Some servers keep their fields in a hash map. That stopped all writes, and no field could be named."""
+    heads = b"A: 1\r\na: 2\r\nB: 3\r\n", b"B: 3\r\nA: 1\r\na: 2\r\n", b"a: 2\r\nA: 1\r\nB: 3\r\n"
+    one, moved, swapped = (AnswerDigest()(Outcome(200, head, b"")) for head in heads)
+    assert one == moved != swapped

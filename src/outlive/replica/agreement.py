@@ -66,7 +66,7 @@ from outlive.replica.answers import (
 )
 from outlive.replica.excuses import Excuses
 from outlive.replica.kept_ledger import KeptLedger
-from outlive.replica.notes import FOR_EVER, ReadLog
+from outlive.replica.notes import FOR_EVER, NEVER, ReadLog
 from outlive.replica.omissions import Omissions
 from outlive.replica.other_log import outvoted
 from outlive.replica.peers import CODEC, Answers, AskAnswers, Peer, PeerChannel, Peers, decoded, has_other_log
@@ -97,7 +97,7 @@ class Agreement:
         self.on_wrong_answer: Callable[[WrongAnswer], None] = lambda difference: None
         self.on_split: Callable[[Index], None] = lambda index: None
         self.reported: Callable[[Index], dict[ReplicaId, bytes]] = lambda index: {}
-        """Returns the answers to which replicas have committed themselves in the log. An empty one means: never."""
+        """Returns the answers to which replicas have committed themselves in the log; some may be NEVER."""
         self.on_wrong_past: Callable[[Index], None] = lambda index: None
         """Is told of an answer that this copy gave and the majority did not, where no rebuild follows at once."""
         self.on_failed_elsewhere: Callable[[Index], None] = lambda index: None
@@ -485,7 +485,7 @@ class Agreement:
         away = {*self._ahead.electorate.voters} - heard
         reported = self.reported(index)
         for electorate in self._ahead.electorates_since(index):
-            voters = [voter for voter in electorate.voters if reported.get(voter) != b""]
+            voters = [voter for voter in electorate.voters if reported.get(voter) != NEVER]
             told = {voter: self._told_by(voter, index, index) or reported.get(voter, b"") for voter in voters}
             may_yet_tell = any(not told[voter] for voter in away & told.keys())
             if may_have_other_majority(told.values(), digest, electorate.majority, may_yet_tell=may_yet_tell):
@@ -514,7 +514,7 @@ class Agreement:
         """Call `on_split` if the `missing` answers can come only from one who is away, or whose service is."""
         waits = self._time_dispute(index) < limits.PEER_AWAY_SECONDS
         silent = [voter for voter, digests in told.items() if waits and not digests and self._peers.is_here(voter)]
-        if sum(self.reported(index).get(voter) != b"" for voter in silent) < missing:
+        if sum(self.reported(index).get(voter) != NEVER for voter in silent) < missing:
             self.on_split(index)
 
     def _time_dispute(self, index: Index) -> float:

@@ -5,7 +5,7 @@ that two digests tell which part differs.
 
     status    2 bytes, the number itself
     request   2 bytes of its id, which show whether two replicas have the same log; `to_request` adds them
-    fields    4 bytes of BLAKE2b over the field lines, in their order
+    fields    4 bytes of BLAKE2b over the field lines, sorted by name
     body      8 bytes of BLAKE2b
 
 A *failure* is a refusal (4xx) or a server error (5xx). Of a refusal, fields and body are left out, and of a server
@@ -105,7 +105,7 @@ class AnswerDigest:
     def __init__(self, noise: Iterable[str] = (), places: re.Pattern[bytes] | None = None) -> None:
         self._places = places
         self._noise = frozenset(name.lower().encode() for name in (*NOISE, *noise))
-        self.kind = blake2b(b"5 " + b" ".join(sorted(self._noise)), digest_size=16).digest()
+        self.kind = blake2b(b"6 " + b" ".join(sorted(self._noise)), digest_size=16).digest()
         """Digests of another kind left out other fields: `without_fields` makes them comparable."""
         self._heads: dict[bytes, tuple[bytes, int]] = {}
         """Most services answer with one of a few heads: each is looked at once."""
@@ -129,7 +129,9 @@ class AnswerDigest:
         if known is None:
             if len(self._heads) >= _HEADS_MAX:
                 self._heads.clear()
-            meant = self._shared(b"\n".join(line for _, line in self._meant(head)))
+            # Only fields of one name have an order that means something (RFC 9110 §5.3).
+            fields = sorted(self._meant(head), key=lambda field: field[0].lower())
+            meant = self._shared(b"\n".join(line for _, line in fields))
             known = self._heads[head] = blake2b(meant, digest_size=_FIELDS_BYTES).digest(), len(meant)
         return known
 

@@ -3,7 +3,7 @@
 Its client gets 502, as after a hang-up. But a replay must treat the two differently, and can't tell them apart by
 trying. So the outcome records the status that the service began with, and copies agree on that too:
 
-    the service              the command counts as   if it gets a whole answer in a replay
+    the service              the command counts as   if it succeeds in a replay
     began with 2xx or 3xx    a success               it is executed, and keeps this outcome (`Majority.as_recorded`)
     anything else            a failure, like a 500   it is left out (`omissions`)
 

@@ -270,22 +270,30 @@ class Majority:
             retrial.take(index, command, answer)
         if command.method:
             self.loading.note_answer(index, answer)
-        forgotten = status_of(answer) >= 300 and self.agreement.may_have_forgotten(index)
-        in_doubt = forgotten and is_failure(answer)
-        if outcome.status >= 500 and self.loading.may_explain(index, answer, in_doubt=in_doubt):
+        if outcome.status >= 500 and self.loading.may_explain(index, answer, in_doubt=self._is_in_doubt(index, answer)):
             self._withhold(index, outcome.status)
             return
-        if in_doubt:
-            self._name_failure(index, command, outcome, "just before the replicas went down")
-        elif is_failure(answer) and self.agreement.is_given_up(index) and self._compared_at(index) > index:
-            self._name_failure(index, command, outcome, "before a dead letter was dropped")
-            self._new_failures.append((index, answer))
-        elif forgotten and status_of(answer) != 304:  # not for `may_be_lost`: a form is redirected either way
-            log.warning(REDIRECTED, index=index, request=request_line(command.head), status=status_of(answer))
+        if status_of(answer) >= 300:
+            self._warn_of_possible_loss(index, command, outcome, answer)
         self.agreement.record(index, answer, more=more)
         self._keep_new_failures()
         if self.agreement.in_contract_state:
             self._prepare_for_crash(index, answer)
+
+    def _is_in_doubt(self, index: Index, answer: bytes) -> bool:
+        """Say whether a command fails now that may have succeeded just before a power cut."""
+        return is_failure(answer) and self.agreement.may_have_forgotten(index)
+
+    def _warn_of_possible_loss(self, index: Index, command: Command, outcome: Outcome, answer: bytes) -> None:
+        """Name a command that fails or is redirected now, if its first answer is not known any more."""
+        if self._is_in_doubt(index, answer):
+            self._name_failure(index, command, outcome, "just before the replicas went down")
+        elif is_failure(answer) and self.agreement.is_given_up(index) and self._compared_at(index) > index:
+            self._name_failure(index, command, outcome, "before a dead letter was dropped")
+            self._new_failures.append((index, answer))
+        elif self.agreement.may_have_forgotten(index) and status_of(answer) != 304:
+            # Not for `may_be_lost`: a form is redirected either way.
+            log.warning(REDIRECTED, index=index, request=request_line(command.head), status=status_of(answer))
 
     def _hold_until_agreed(self, answered: Answered) -> None:
         # A copy that differs may execute on, and then has to name the request.

@@ -22,6 +22,8 @@ from outlive.wire import decode_batch
 MARK = b"\0outlive\0"
 """The head of a note. No request can have it, nor its empty method."""
 FOR_EVER: Index = 1 << 62
+NEVER = b""
+"""In a report, in place of a digest: the copy gave no answer, and promises to give none unless a majority has."""
 
 Cause = Literal["ended", "silent", "differs", "operator", "ends later", "alone"]
 """Why there is a dead letter.
@@ -35,7 +37,7 @@ Cause = Literal["ended", "silent", "differs", "operator", "ends later", "alone"]
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True, tag=0):
-    """One replica's last word about a command: `answer` is the digest of the only one it gave, empty for none."""
+    """One replica's last word about a command: `answer` is the digest of the only one it gave, or NEVER."""
 
     index: Index
     replica: ReplicaId

@@ -62,6 +62,7 @@ from outlive.replica.halts import Halts, Ruling
 from outlive.replica.letters import Letter
 from outlive.replica.notes import (
     FOR_EVER,
+    NEVER,
     Cause,
     Electorate,
     LogAhead,
@@ -237,7 +238,7 @@ class Rulings:
         return self._dropped_at.get(index, 0) > applied and not self.halts.is_in_force(index)
 
     def reported(self, index: Index) -> dict[ReplicaId, bytes]:
-        """Return the answers that replicas have reported for a command. An empty one means: never, and it won't."""
+        """Return the answers that replicas have reported for a command; some may be NEVER."""
         return {replica: report.answer for replica, report in self._reports.get(index, {}).items()}
 
     def admit(self, index: Index) -> bool:
@@ -300,7 +301,7 @@ class Rulings:
 
         Never if a peer has answered it. Then it can be executed, and this copy's answer may make the majority.
         """
-        return (hung or b"" in self.reported(index).values()) and not self._agreement.is_peer_past(index)
+        return (hung or NEVER in self.reported(index).values()) and not self._agreement.is_peer_past(index)
 
     def report(self, index: Index, cause: Cause, parts: dict[str, bytes] | None = None) -> None:
         """Commit this replica about a command that is not agreed, if it knows how it answered that.
