@@ -405,7 +405,7 @@ async def add(cluster: Cluster, replica: ReplicaId) -> Host:
 
 
 @pytest.mark.parametrize("leaving", ["leader", "follower"])
-async def test_a_replica_comes_and_another_goes(durable: Cluster, leaving: str) -> None:
+async def test_a_replica_comes_and_another_goes(durable: Cluster, leaving: str, tmp_path: Path) -> None:
     await durable.start()
     await write(durable, *"abc")
     newcomer = await add(durable, FOUR)
@@ -423,6 +423,8 @@ async def test_a_replica_comes_and_another_goes(durable: Cluster, leaving: str) 
     left = tuple(sorted({ONE, TWO, THREE, FOUR} - {gone.me}))
     assert {host.ordering.membership.voters for host in durable.hosts.values()} == {left}
 
+    (marker,) = tmp_path.rglob("dismissed-*")
+    marker.unlink()  # as if it had died before it heard
     again = durable.make(gone.me)
     await again.ordering.start()
     await until(lambda: again.broken)

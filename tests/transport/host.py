@@ -30,12 +30,12 @@ def free_address() -> str:
 
 
 class Host:
-    """The mesh, what it heard, and what its peer does."""
+    """The mesh, what it heard, and what its peer does. If it is `alone`, only its settings name that peer."""
 
-    def __init__(self, directory: Path, credentials: Credentials | None = None) -> None:
+    def __init__(self, directory: Path, credentials: Credentials | None = None, *, alone: bool = False) -> None:
         self.address, self.peer_address = free_address(), free_address()
-        founders = founding({ME: self.address, PEER: self.peer_address})
-        options = MeshOptions("bank", 1, self.address, credentials=credentials)
+        founders = founding({ME: self.address} | ({} if alone else {PEER: self.peer_address}))
+        options = MeshOptions("bank", 1, self.address, {PEER: self.peer_address} if alone else {}, credentials)
         self.mesh = TcpMesh(ME, founders, options, FACTS, directory, random.Random(1))
         self.heard: list[tuple[ReplicaId, bytes]] = []
         self.mesh.subscribe(Channel.ORDER, lambda sender, payload: self.heard.append((sender, payload)))

@@ -85,7 +85,10 @@ class Transport(Protocol):
         ...
 
     async def start(self) -> None:
-        """Listen, and begin to connect; returns before peers are reached. Raises `NetworkRefused`."""
+        """Listen, and begin to connect; returns whether or not peers are reached. Raises `NetworkRefused`.
+
+        A replica that might go on without members of whom it has not heard first gives them a moment to refuse it.
+        """
         ...
 
     def reconfigure(self, membership: Membership) -> None:

@@ -3,7 +3,7 @@
 A replica can't tell by itself that its whole data directory was emptied or set back to an older copy, and one that
 votes again after forgetting a vote can make two values chosen in one slot. Its peers can tell: each greeting names the
 store, its life and its commits, and between greetings the commits are told again, once per beat. What is less than a
-peer was told before is refused, durably:
+peer was told before is refused, and then stays away (`dismissal`):
 
 - another store id: the disk was emptied or replaced;
 - a lower life, or a higher one with fewer commits: an older copy;

@@ -23,10 +23,11 @@ import structlog
 
 from outlive.addresses import Address, is_loopback, is_unspecified, split_address
 from outlive.errors import Broken, Misbehaviour, Misuse, NetworkRefused
-from outlive.limits import MESH_BEAT_SECONDS
+from outlive.limits import MESH_BEAT_SECONDS, RECONNECT_SECONDS_MAX
 from outlive.transport import MeshOptions, StoreFacts, TransportStatistics
 from outlive.transport.acquaintances import Acquaintances, Unwelcome
 from outlive.transport.connection import Connection, Gate
+from outlive.transport.dismissal import Dismissal
 from outlive.transport.greeter import Greeter
 from outlive.transport.link import Link, SendCounts
 from outlive.types import Membership, ReplicaId
@@ -34,6 +35,8 @@ from outlive.wire import Channel, Hello, decode_commits, encode_commits, encode_
 
 ACCEPT_TURNS = 4
 """Turns of the loop until a connection that it has accepted is known to us, and can be dropped."""
+OBJECTION_SECONDS = 1.5 * RECONNECT_SECONDS_MAX
+"""By then each peer that runs has dialled this replica, and has had the time to dismiss it."""
 
 log = structlog.get_logger(room="transport")
 
@@ -44,6 +47,7 @@ class TcpMesh:
     `membership` is the one in force when the replica starts, and empty for a joiner, which talks to those whose
     addresses its options name. What is remembered of peers lies in `directory`, the replica's data directory. Raises
     `Misuse` if an address is none or peers would be met in the clear, and `StorageBroken` if that memory is damaged.
+    Raises `IdentityRefused` if a peer has dismissed this replica before.
     """
 
     on_refused: Callable[[Broken], None]
@@ -62,6 +66,8 @@ class TcpMesh:
         _check_privacy(options)
         self._addresses = {replica: split_address(address) for replica, address in options.addresses.items()}
         self._store = store
+        self._dismissal = Dismissal(directory, options.epoch)
+        self._dismissal.refuse_if_kept()
         self._acquaintances = Acquaintances(directory)
         address = options.addresses.get(me, "" if is_unspecified(self._own_address[0]) else options.listen)
         self._greeter = Greeter(me, options.cluster, options.epoch, address, store, self._acquaintances)
@@ -79,6 +85,11 @@ class TcpMesh:
         self._received_frames = 0
         self._received_bytes = 0
         self.reconfigure(membership)
+        later = [peer for peer in self._addresses if peer != me and 0 < membership.last_id < peer]
+        for peer in later:
+            self._take_in(peer, self._addresses[peer])
+        self._awaits_objections = store.life > 1 and (bool(later) or membership.voters == (me,))
+        """Its disk may be set back to before members came. It would make a majority without anyone who can tell."""
 
     def subscribe(self, channel: Channel, on_message: Callable[[ReplicaId, bytes], None]) -> None:
         """Hand what arrives on `channel` to `on_message`."""
@@ -97,6 +108,8 @@ class TcpMesh:
         for link in self._links.values():
             self._dial(link)
         self._beating = loop.create_task(self._beat())
+        if self._awaits_objections:
+            await asyncio.sleep(OBJECTION_SECONDS)
 
     def reconfigure(self, membership: Membership) -> None:
         """Dial new members, and drop the connections of those that went, once they were sent what is sent now."""
@@ -212,6 +225,7 @@ class TcpMesh:
     def _on_dismissed(self, error: Broken) -> None:
         if not self._dismissed:
             self._dismissed = True
+            self._dismissal.keep(error.what)
             self.on_refused(error)
 
     # --- the beat ----------------------------------------------------------------------------------------------------
