@@ -112,6 +112,10 @@ async def test_dead_letters_are_asked_of_the_replica_that_knows_most(listener: L
     listener.run.replicas[0] |= {"undecided": 6}
     told = await listener.ask("POST /deadletters/6/drop")
     assert told == (200, {"name": "r1", "asked": "POST /deadletters/6/drop"})
+    for row, next_best in zip(listener.run.replicas, ("r2", "r3", None), strict=True):
+        row["state"] = "paused"
+        assert (await listener.ask("GET /deadletters"))[1].get("name") == next_best
+    listener.run.replicas[0]["state"] = "ready"
     for server in servers.values():
         await server.drain(1)
     assert (await listener.ask("GET /deadletters"))[0] == 504

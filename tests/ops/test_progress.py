@@ -29,6 +29,11 @@ def test_work_that_starts_over_or_stands_still_promises_no_time() -> None:
     assert lines(*samples) == ["", "", "replays the log: 0.0 commands/s, 5 commands left"]
 
 
+def test_a_slow_request_is_named_in_place_of_a_rate() -> None:
+    slow = work_of(None, 7, 5, waits_for="POST /reports")
+    assert lines(slow, slow)[-1] == "replays the log: the service is busy with POST /reports, 5 commands left"
+
+
 async def test_a_fetch_by_a_replica_that_serves_does_not_look_like_a_fault(tmp_path: Path) -> None:
     transfer, peers = Copy(1, tmp_path, Mesh()).transfer, SnapshotStore(tmp_path / "peer", CLUSTER)
     transfer._downloader.partial = transfer.store.begin(made(peers, 10).data)

@@ -17,6 +17,7 @@ from outlive.ops.drill import why_not
 from outlive.ops.progress import Work, work_of
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.protocols.requests import Request
+from outlive.replica.letters import request_line
 from outlive.replica.service import ChildService
 from outlive.transport import Transport
 
@@ -100,7 +101,9 @@ class ByRequests:
         """Return the long work that is under way, if any."""
         copy, recovery = self._copy, self._copy.recovery
         replays = recovery.state in ("replaying", "lagging")  # else it waits for its service
-        return work_of(copy.transfer, copy.applier.applied, recovery.lag if replays else 0, serves=recovery.ready)
+        slow = copy.applier.current_command if copy.lane.waiting_seconds > limits.STALL_SECONDS_MAX else None
+        behind, request = recovery.lag if replays else 0, request_line(slow.head) if slow else ""
+        return work_of(copy.transfer, copy.applier.applied, behind, serves=recovery.ready, waits_for=request)
 
     def status(self) -> dict[str, Any]:
         """Return what /status tells of this copy."""

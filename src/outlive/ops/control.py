@@ -34,6 +34,9 @@ from outlive.protocols.requests import Request
 from outlive.strict_toml import suggest
 from outlive.types import Outcome
 
+_NOT_ANSWERING = ("paused", "silent", "restarting", "stopped")
+"""States of a replica whose row has only the last that it told."""
+
 
 class Run(Protocol):
     """What is controlled: see `supervisor.Supervisor`."""
@@ -99,7 +102,9 @@ class Control:
         fresh = asyncio.Event()
         self._run.when_fresh(fresh.set)
         await fresh.wait()
-        rows = self._run.status()["replicas"]
+        rows = [row for row in self._run.status()["replicas"] if row["state"] not in _NOT_ANSWERING]
+        if not rows:
+            raise NetworkRefused("no replica answers", "see `outlive status`")
         best = max(rows, key=lambda row: (bool(row.get("undecided")), row["state"] == "ready", row["applied"] or 0))
         url, method = best["admin_url"] + request.target.decode("ascii"), request.method.decode("ascii")
         seconds, bytes_max = 2 * limits.LETTER_SECONDS_MAX, limits.LETTER_BYTES_MAX

@@ -129,6 +129,8 @@ def _before_start(run: RunConfig) -> list[Finding]:
 
 def _state_of(row: view.Row) -> Finding:
     hint = "its directory is gone" if row.get("lost_directory") else row.get("why_rebuilt") or "its log says why"
+    if row["state"] == "paused":
+        hint = f"`outlive resume {row['name']}`"
     return finding(row["name"], row["state"], hint, ok=row["state"] == "ready", otherwise="failure")
 
 

@@ -30,9 +30,13 @@ class Work(NamedTuple):
     """From any origin: only its growth counts."""
     left: float
     """0 if that is not known."""
+    waits_for: str = ""
+    """A request that is taking long. No rate says anything then."""
 
 
-def work_of(transfer: Transfer | None, applied: int, behind: int, *, serves: bool = False) -> Work | None:
+def work_of(
+    transfer: Transfer | None, applied: int, behind: int, *, serves: bool = False, waits_for: str = ""
+) -> Work | None:
     """Return the work that holds a replica up the most. One that `serves` fetches only for a drill, or to trim."""
     if transfer is not None:
         if missing := transfer.statistics().chunks_missing * limits.SNAPSHOT_CHUNK_BYTES / MIB:
@@ -41,7 +45,7 @@ def work_of(transfer: Transfer | None, applied: int, behind: int, *, serves: boo
         if written := transfer.store.written:
             expected = max((snapshot.size for snapshot in transfer.store.held), default=0)
             return Work("takes a snapshot", "MiB", written / MIB, max(0, expected - written) / MIB)
-    return Work("replays the log", "commands", applied, behind) if behind else None
+    return Work("replays the log", "commands", applied, behind, waits_for) if behind else None
 
 
 class Progress:
@@ -76,5 +80,7 @@ class Progress:
 
 def _line(work: Work, rate: float) -> str:
     left = f", {math.ceil(work.left):,} {work.unit} left" if work.left else ""
+    if work.waits_for:
+        return f"{work.what}: the service is busy with {work.waits_for}{left}"
     time = f", about {work.left / rate:,.0f} s" if work.left and rate else ""
     return f"{work.what}: {rate:,.1f} {work.unit}/s{left}{time}"

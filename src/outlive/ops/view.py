@@ -211,7 +211,7 @@ def doubts(rows: Sequence[Row]) -> list[str]:
         where = ", ".join(name for name in failures if failures[name] == why)
         lines.append(f"the last checkpoint failed at {where}: {why}")
     if any(row.get("several_workers") for row in rows):
-        lines.append("the service has several workers: if its state is in memory, reads miss writes, so run just one")
+        lines.append("the service has several workers: if its state is in memory, writes are lost, so run just one")
     if files := ", ".join(dict.fromkeys(file for row in rows for file in row.get("not_replicated", ()))):
         lines.append(f"the service writes files that are not replicated, and are lost with their machine: {files}")
     return lines

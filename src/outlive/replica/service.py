@@ -46,7 +46,7 @@ from outlive.replica.strangers import Strangers, listening_sockets
 log = structlog.get_logger(room="replica")
 
 NOT_UP = "service does not come up"
-ONE_WORKER = "if its state is in memory, run just one: each has its own, so reads miss writes"
+ONE_WORKER = "if its state is in memory, run just one: each has its own, so writes are lost"
 UNWATCHED = "a process that may be a worker came after the service was up, and is not watched"
 START_WORKER = "if it holds state in memory, give --ready a path that only the worker answers"
 TELL_PORT = "have it read HOST and PORT, or give it {port} in its command"
