@@ -423,8 +423,7 @@ async def test_a_replica_comes_and_another_goes(durable: Cluster, leaving: str, 
     left = tuple(sorted({ONE, TWO, THREE, FOUR} - {gone.me}))
     assert {host.ordering.membership.voters for host in durable.hosts.values()} == {left}
 
-    (marker,) = tmp_path.rglob("dismissed-*")
-    marker.unlink()  # as if it had died before it heard
+    (tmp_path / f"r{gone.me}" / "dismissed-1").unlink()  # as if it had died before it heard
     again = durable.make(gone.me)
     await again.ordering.start()
     await until(lambda: again.broken)

@@ -17,6 +17,7 @@ from outlive.replica.answers import (
     matching_count,
     of_other_requests,
     to_request,
+    without_fields,
 )
 from outlive.replica.broken_off import broken_off
 from outlive.types import Outcome
@@ -172,3 +173,14 @@ def test_only_the_order_of_fields_with_one_name_counts() -> None:
     heads = b"A: 1\r\na: 2\r\nB: 3\r\n", b"B: 3\r\nA: 1\r\na: 2\r\n", b"a: 2\r\nA: 1\r\nB: 3\r\n"
     one, moved, swapped = (AnswerDigest()(Outcome(200, head, b"")) for head in heads)
     assert one == moved != swapped
+
+
+def test_a_failure_has_no_part_but_its_status() -> None:
+    """Error pages name the time. The same refusal twice would look like chance, and its snapshot go unsuspected."""
+    parts_of = AnswerDigest().parts
+    assert parts_of(answer(409, body=b"at noon")) == parts_of(answer(409, b"", b"at one")) != parts_of(answer(404))
+
+
+def test_no_field_is_blamed_where_fields_are_not_compared() -> None:
+    digest_of = AnswerDigest()
+    assert differing_part(digest_of(answer(body=b"1")), without_fields(digest_of(answer())), ["Location"]) == "the body"

@@ -106,7 +106,9 @@ class AnswerDigest:
         self._places = places
         self._noise = frozenset(name.lower().encode() for name in (*NOISE, *noise))
         self.kind = blake2b(b"6 " + b" ".join(sorted(self._noise)), digest_size=16).digest()
-        """Digests of another kind left out other fields: `without_fields` makes them comparable."""
+        """Digests of another kind left out other fields: `without_fields` makes them comparable.
+
+        Raise the number whenever fields are hashed another way."""
         self._heads: dict[bytes, tuple[bytes, int]] = {}
         """Most services answer with one of a few heads: each is looked at once."""
 
@@ -136,8 +138,10 @@ class AnswerDigest:
         return known
 
     def parts(self, outcome: Outcome) -> dict[str, bytes]:
-        """Return a short hash of each part of an answer, by the part's name, to find out which one differs."""
+        """Return a short hash of each part of an answer that counts, by its name, to find out which one differs."""
         parts = {"status": b"%d" % outcome.status}
+        if outcome.status >= 400:
+            return parts
         for name, line in self._meant(outcome.head):
             parts[name] = blake2b(parts.get(name, b"") + self._shared(line), digest_size=_BODY_BYTES).digest()
         return parts | {"body": blake2b(self._shared(outcome.body), digest_size=_BODY_BYTES).digest()}
@@ -164,6 +168,8 @@ def differing_part(one: bytes, other: bytes, parts: Iterable[str]) -> str:
     """Say which part of two answers differs, given their digests, and the names of what one of them has."""
     if (here := _status_text(one)) != (there := _status_text(other)):
         return f"status {here}, not {there}"
+    if _NO_FIELDS in (one[2:8], other[2:8]):
+        return "the body"
     fields = listed(name for name in parts if name not in ("status", "body"))
     field = f"a header field (among {fields})" if fields else "a header field"
     differing = [name for name, at in ((field, slice(4, 8)), ("the body", slice(8, 16))) if one[at] != other[at]]

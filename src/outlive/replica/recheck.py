@@ -193,5 +193,5 @@ class Recheck:
 
 
 def _is_alike(first: Trouble, second: Trouble) -> bool:
-    """An early snapshot may lack some of the state too, and so give a third id. A refusal has to be the same one."""
-    return first.at == second.at and (first.parts == second.parts if first.transient else first.status == second.status)
+    """An early snapshot may lack some of the state too, and so give a third id. So only the status counts."""
+    return (first.at, first.status) == (second.at, second.status)

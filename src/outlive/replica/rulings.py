@@ -308,14 +308,14 @@ class Rulings:
 
         One that this copy has answered before, and fails at now, gets no report: it stays a suspect until it is agreed.
         """
-        answer = self._agreement.given(index)
+        answer = self._agreement.given(index) or NEVER
         if index <= self._agreement.agreed or index in self._mine:
             return
         if answer == UNKNOWN:  # it has told peers that it stored the command, so it can't say "never"
             if cause != "differs":
                 self._cannot_report.add(index)
             return
-        if answer and cause != "differs":
+        if answer != NEVER and cause != "differs":
             return  # it stands by its answer, and peers are told of that
         if not self._agreement.remembers(index):
             self._cannot_report.add(index)
@@ -392,7 +392,7 @@ class Rulings:
             self._reports.setdefault(note.index, {}).setdefault(note.replica, note)
             self._judge(note.index)
             waits = note.index in self._suspects and note.index != self._trying
-            if waits and not note.answer and self._needs_no_trial(note.index):
+            if waits and note.answer == NEVER and self._needs_no_trial(note.index):
                 self.report(note.index, note.cause)
         elif isinstance(note, SetAside):
             if not self._is_set_aside_already(note.index):
@@ -487,10 +487,10 @@ class Rulings:
         self._agreement.refuse_if_answered(index)
         if index in self.retrials:
             self._fail_retrial(index)
-        elif len({report.answer for report in reports if report.answer}) > 1:
+        elif len({report.answer for report in reports} - {NEVER}) > 1:
             self._set_aside(Ruling(index, "differs", _differing(reports)))
         else:
-            self._set_aside(Ruling(index, next(report.cause for report in reports if not report.answer)))
+            self._set_aside(Ruling(index, next(report.cause for report in reports if report.answer == NEVER)))
 
     def _fail_retrial(self, at: Index) -> None:
         """Refuse writes, since copies differ in their answer to an operator's note: all that they answered anew."""
@@ -560,7 +560,7 @@ def _may_be_answered(electorate: Electorate, reports: Collection[Report]) -> boo
     told = [report.answer for report in reports if report.replica in electorate.voters]
     if len({report.kind for report in reports if report.kind}) > 1:
         told = [*map(without_fields, told)]  # as `Agreement` counts them then
-    most = max(Counter(answer for answer in told if answer).values(), default=0)
+    most = max(Counter(answer for answer in told if answer != NEVER).values(), default=0)
     return most + len(electorate.voters) - len(told) >= electorate.majority
 
 
