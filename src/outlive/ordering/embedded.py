@@ -93,7 +93,7 @@ class EmbeddedOrdering:
         self._stored_chosen = recovered.chosen
         self._events: deque[Event] = deque()
         self._stepping = False
-        self._running = False
+        self._running = self._broken = False
         self._durable_seq = 0
         self._held: deque[Send] = deque()
         self._unstored: deque[Persist] = deque()
@@ -124,6 +124,8 @@ class EmbeddedOrdering:
         self._transport.subscribe(Channel.ORDER, lambda sender, payload: hear(sender, payload))
         await self._transport.start()
         await repair.run(tuple(member for member in self.membership.members if member != self._me))
+        if self._broken:  # a peer has dismissed this replica meanwhile
+            return
         hear = self.on_message
         self._history = History(self._store, self._recovered.base, self._recovered.chosen)
         self._running = True
@@ -163,7 +165,7 @@ class EmbeddedOrdering:
             self.hand_over()
 
     def _break(self, error: Broken) -> None:
-        self._running = False
+        self._running, self._broken = False, True
         self._held.clear()
         self._on_broken(error)
 

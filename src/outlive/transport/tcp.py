@@ -23,7 +23,7 @@ import structlog
 
 from outlive.addresses import Address, is_loopback, is_unspecified, split_address
 from outlive.errors import Broken, Misbehaviour, Misuse, NetworkRefused
-from outlive.limits import MESH_BEAT_SECONDS, RECONNECT_SECONDS_MAX
+from outlive.limits import HELLO_SECONDS_MAX, MESH_BEAT_SECONDS, RECONNECT_SECONDS_MAX
 from outlive.transport import MeshOptions, StoreFacts, TransportStatistics
 from outlive.transport.acquaintances import Acquaintances, Unwelcome
 from outlive.transport.connection import Connection, Gate
@@ -35,8 +35,8 @@ from outlive.wire import Channel, Hello, decode_commits, encode_commits, encode_
 
 ACCEPT_TURNS = 4
 """Turns of the loop until a connection that it has accepted is known to us, and can be dropped."""
-OBJECTION_SECONDS = 1.5 * RECONNECT_SECONDS_MAX
-"""By then each peer that runs has dialled this replica, and has had the time to dismiss it."""
+OBJECTION_SECONDS = HELLO_SECONDS_MAX + RECONNECT_SECONDS_MAX
+"""Enough for a peer to give up its last attempt, dial this replica again, and dismiss it."""
 
 log = structlog.get_logger(room="transport")
 
