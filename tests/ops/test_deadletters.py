@@ -39,6 +39,7 @@ NOTHING = {
     "ends_later": False,
     "had_failed": False,
     "writes_refused": None,
+    "blocking_letter": 0,
     "snapshots_suspected": False,
 }
 
@@ -229,7 +230,7 @@ async def test_writes_go_on_once_the_letter_is_dropped_that_stands_for_a_differe
     desk.copy.majority.rulings.tell(Unrepeatable(ME, executed, b"POST /orders HTTP/1.1", "the body"))
     await until(lambda: desk.letters.summary()["dead_letters"])
     why = "The copies of the service differ after POST /orders: the body"
-    assert desk.letters.summary() == NOTHING | {"dead_letters": 1, "writes_refused": why}
+    assert desk.letters.summary() == NOTHING | {"dead_letters": 1, "writes_refused": why, "blocking_letter": executed}
     assert (await desk.submit(HARMLESS)).outcome.status == 503
     assert (await desk.ask(f"POST /deadletters/{executed}/retry"))[1]["code"] == "executed", "once is enough"
     assert (await desk.ask(f"POST /deadletters/{executed}/drop"))[0] == 200

@@ -74,6 +74,7 @@ class DeadLetters:
             "ends_later": self._rulings.fatal is not None,
             "had_failed": self._applier.majority.agreement.has_server_error(self._awaits_operator),
             "writes_refused": None if halt is None else halt.why,
+            "blocking_letter": 0 if halt is None else halt.index,
             "snapshots_suspected": self._rulings.halts.snapshots_suspected,
         }
 

@@ -182,7 +182,8 @@ def troubles(rows: Sequence[Row]) -> list[str]:
         lines.append(NOBODY_RESTORED)
     count = max((row.get("dead_letters") or 0 for row in rows), default=0)
     may_drop = refused and not snapshots_may_lack_state(rows)  # else the drop would end the only right state
-    way_out = "; once the cause is mended, `outlive deadletter drop INDEX` lets writes go on" if may_drop else ""
+    blocking = next(filter(None, (row.get("blocking_letter") for row in rows)), "INDEX")
+    way_out = f"; once the cause is mended, `outlive deadletter drop {blocking}` lets writes go on" if may_drop else ""
     return [*lines, f"dead letters: {count}, see `outlive deadletter list`{way_out}"] if count else lines
 
 
