@@ -14,7 +14,7 @@ from tests.ordering.cluster import Cluster, Host, Peer, batch, command, free_add
 from tests.ordering.test_persister import DyingStore, SlowStore
 
 from outlive import limits
-from outlive.consensus.core import Change, Persist
+from outlive.consensus.core import Persist
 from outlive.consensus.messages import Learn, Learned, ReadAnswer, ReadQuery
 from outlive.consensus.paxos import messages as m
 from outlive.errors import IdentityRefused, LogTrimmed
@@ -432,14 +432,6 @@ async def test_a_replica_comes_and_another_goes(durable: Cluster, leaving: str, 
     await durable.start(*left)
     await write(durable, "f")
     assert all(host.names() == list("abcdef") for host in durable.hosts.values())
-
-
-async def test_one_that_is_dismissed_while_it_starts_takes_no_part(cluster: Cluster) -> None:
-    host, answers = cluster.make(ONE), list[str]()
-    asyncio.get_running_loop().call_soon(lambda: host.mesh.on_refused(IdentityRefused("it was set back")))
-    await host.ordering.start()
-    host.ordering.change(Change(FOUR, None), answers.append)
-    assert answers == ["this replica is only starting; ask again"]
 
 
 async def test_a_refused_change_says_why(cluster: Cluster) -> None:

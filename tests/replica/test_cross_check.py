@@ -48,7 +48,7 @@ class Shop(TinyService):
         await super().start()
 
     async def serve(self, request: Request, writer: asyncio.StreamWriter) -> None:
-        state, said, status = self.state, None, 200
+        state, said, status, fields = self.state, None, 200, b""
         match request.line.split()[:2]:
             case "GET", "/snapshot":
                 said = json.loads(json.dumps({k: v for k, v in state.items() if k not in self.forgets}, sort_keys=True))
@@ -62,13 +62,18 @@ class Shop(TinyService):
             case "POST", path if path.startswith("/coupons/"):
                 status = 409 if path in state["used"] else 200
                 state["used"].append(path)
+            case "POST", "/tickets":
+                state["last_id"] += 1
+                fields = b"Location: /tickets/%d\r\n" % state["last_id"]
+            case "GET", "/offer" if state["likes"]:
+                status, said = 404, next(self.clock)
             case "POST", _:
                 state["likes"] += 1
             case "GET", "/orders":
                 said = [state["orders"], next(self.clock)]
             case "GET", "/orders/2":
                 said = state["likes"]
-        writer.write(http(json.dumps(said).encode(), status))
+        writer.write(http(json.dumps(said).encode(), status, fields))
 
 
 class Checked:
@@ -91,7 +96,7 @@ class Checked:
         address, work = self.shop.address, self.directory / str(len(self.process.lives))
         driver, samples = HttpDriver(address, "/snapshot", "/snapshot"), Samples(address, ignored)
         stand_in = StandIn(
-            work, self.process, driver, samples, CopyOptions(CLUSTER, ALONE, address, work, HttpLimits())
+            work, self.process, driver, samples, CopyOptions(CLUSTER, ALONE, address, work, HttpLimits()), ignored
         )
         return await cross_check(stand_in, start, self.end, self.log[start.slot if start else 0 :])
 
@@ -115,7 +120,25 @@ async def test_what_the_export_forgets_is_named_by_a_read_that_no_client_sent(
     checked.shop.forgets = (key,)
     report = await checked.report()
     assert (report.result, str(report.difference)) == ("failed", f"GET {read}, its answer")
-    assert await checked.report(f"GET {read}") == DrillReport("passed")
+    if key == "last_id":  # this one has left wrong ids in the export, too
+        assert str((await checked.report(f"GET {read}")).difference) == "/orders/1/id"
+    assert await checked.report(f"GET {read}", "/orders/*/id") == DrillReport("passed")
+
+
+async def test_a_counter_that_shows_only_in_a_field_is_found(tmp_path: Path) -> None:
+    checked = Checked(tmp_path, [b"/tickets"] * 3)
+    assert await checked.report() == DrillReport("passed")
+    checked.shop.forgets = ("last_id",)
+    assert str((await checked.report()).difference) == "POST /tickets, its answer"
+
+
+async def test_what_was_deleted_must_not_come_back(tmp_path: Path) -> None:
+    """The page that says so tells the time."""
+    checked = Checked(tmp_path, [b"/offer/withdraw", b"/orders"])
+    checked.shop.clock = itertools.count()
+    assert await checked.report() == DrillReport("passed")
+    checked.shop.forgets = ("likes",)
+    assert str((await checked.report()).difference) == "GET /offer, its answer"
 
 
 @pytest.mark.parametrize("coupons", ["11", "122", "1213"])

@@ -13,9 +13,20 @@ from tests.replica.parts import no_room
 
 from outlive.errors import StorageBroken
 from outlive.replica import kept_ledger
-from outlive.replica.answers import DIGEST_BYTES, NOT_EXECUTED, SAID_503, UNKNOWN, Ledger, to_request
+from outlive.replica.answers import (
+    DIGEST_BYTES,
+    NOT_EXECUTED,
+    SAID_503,
+    UNKNOWN,
+    AnswerDigest,
+    Ledger,
+    is_undone,
+    matches,
+    to_request,
+)
 from outlive.replica.kept_ledger import KeptLedger, cut_file
 from outlive.sim.power import Power
+from outlive.types import Outcome
 
 KIND = b"k" * 16
 
@@ -233,6 +244,20 @@ def test_digests_that_left_out_other_fields_say_nothing_of_the_fields(file: Path
     after = opened(file, kind=b"other" + bytes(11))
     assert held(after) == (1, b"\1" * 2 + bytes(6) + b"\1" * 8)
     assert (after.agreed_at_start, after.forgotten_until) == (1, None)
+
+
+@pytest.mark.parametrize(("ignored", "may_lead_elsewhere"), [("Set-Cookie", False), ("Location", True)])
+def test_they_still_tell_where_a_redirect_leads(file: Path, ignored: str, may_lead_elsewhere: bool) -> None:
+    """A form that is refused in a replay leads to the login page, and nothing else shows that."""
+    before, now = AnswerDigest(), AnswerDigest([ignored])
+    saved, refused = (Outcome(302, b"Location: %b\r\nSet-Cookie: a\r\n" % to, b"") for to in (b"/notes", b"/login"))
+    ledger = opened(file, kind=before.kind, first_life=True)
+    ledger.put(1, to_request(b"id", before(saved)))
+    ledger.keep(1)
+    agreed = opened(file, kind=now.kind).get(1)
+    assert matches(to_request(b"id", now(saved)), agreed)
+    assert matches(to_request(b"id", now(refused)), agreed) == may_lead_elsewhere
+    assert is_undone(agreed, before(refused), before.parts(refused))
 
 
 def test_a_file_that_tells_too_little_still_tells_what_it_had(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,8 +6,10 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from tests.transport.host import Host, read_hello, refusal, until
+from tests.ordering.cluster import Cluster
+from tests.transport.host import ME, PEER, Host, read_hello, refusal, until
 
+from outlive.consensus.core import Change
 from outlive.errors import IdentityRefused
 from outlive.transport.dismissal import Dismissal
 from outlive.wire import Refusal
@@ -27,6 +29,16 @@ async def test_a_sole_voter_asks_those_that_its_settings_name_and_stays_away(tmp
     await host.close()
     with pytest.raises(IdentityRefused, match="too few commits"):
         Host(tmp_path, alone=True)
+
+
+async def test_one_that_is_dismissed_while_it_starts_takes_no_part(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path)
+    host, answers = cluster.make(ME), list[str]()
+    asyncio.get_running_loop().call_soon(lambda: host.mesh.on_refused(IdentityRefused("it was set back")))
+    await host.ordering.start()
+    host.ordering.change(Change(PEER, None), answers.append)
+    await cluster.stop()
+    assert answers == ["this replica is only starting; ask again"]
 
 
 def test_a_rescue_ends_a_dismissal(tmp_path: Path) -> None:

@@ -337,7 +337,7 @@ def where_parted(replicas: Sequence[Stopped], ignored: Sequence[str]) -> dict[st
     A drill would find that too, but a service with few writes may not have one for months.
     """
     newest = {one: held[0] for one in replicas if (held := one.held())}
-    if not newest or any(own.size > COMPARED_BYTES_MAX for own in newest.values()):
+    if not newest or any(own.service_size > COMPARED_BYTES_MAX for own in newest.values()):
         return {}
     last = max((own.index, own.manifest.version) for own in newest.values())
     alike = (one for one, own in newest.items() if (own.index, own.manifest.version) == last)

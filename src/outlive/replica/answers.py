@@ -5,7 +5,7 @@ that two digests tell which part differs.
 
     status    2 bytes, the number itself
     request   2 bytes of its id, which show whether two replicas have the same log; `to_request` adds them
-    fields    4 bytes of BLAKE2b over the field lines, sorted by name
+    fields    4 bytes of BLAKE2b over the field lines, sorted by name; in a redirect, the first two are of `Location`
     body      8 bytes of BLAKE2b
 
 A *failure* is a refusal (4xx) or a server error (5xx). Of a refusal, fields and body are left out, and of a server
@@ -15,6 +15,7 @@ A digest may tell less than that. Then it agrees with all that are the same in w
 
     it has               made by            for
     no fields            `without_fields`   copies that ignore different fields
+    only its `Location`  `only_location`    a redirect that was agreed before the ignored fields were changed
     only a status        `excused`          an answer that nobody can give again
     nothing: UNKNOWN     see below
 
@@ -58,6 +59,9 @@ _NO_REQUEST = bytes(2)
 _LISTED_CHARACTERS_MAX = 200
 _NO_FIELDS = bytes(2 + _FIELDS_BYTES)
 """Tells nothing of the request either."""
+_LOCATION, _ANY_LOCATION = slice(4, 6), bytes(2)
+FORMAT = b"v6: "
+"""Starts each `AnswerDigest.kind`. Raise it whenever fields are hashed another way."""
 
 UNKNOWN = bytes(DIGEST_BYTES)
 """No answer to hold a copy to, so it agrees with every one."""
@@ -105,10 +109,8 @@ class AnswerDigest:
     def __init__(self, noise: Iterable[str] = (), places: re.Pattern[bytes] | None = None) -> None:
         self._places = places
         self._noise = frozenset(name.lower().encode() for name in (*NOISE, *noise))
-        self.kind = blake2b(b"6 " + b" ".join(sorted(self._noise)), digest_size=16).digest()
-        """Digests of another kind left out other fields: `without_fields` makes them comparable.
-
-        Raise the number whenever fields are hashed another way."""
+        self.kind = FORMAT + blake2b(b" ".join(sorted(self._noise)), digest_size=16 - len(FORMAT)).digest()
+        """Digests of another kind left out other fields: `without_fields` makes them comparable."""
         self._heads: dict[bytes, tuple[bytes, int]] = {}
         """Most services answer with one of a few heads: each is looked at once."""
 
@@ -118,6 +120,8 @@ class AnswerDigest:
         if outcome.status >= 400:
             return status + (_BROKEN_OFF if is_broken_off(outcome) else _ONLY_STATUS)
         fields, _ = self._head(outcome.head)
+        if outcome.status >= 300:
+            fields = self._location(outcome.head) + fields[len(_ANY_LOCATION) :]
         return status + _NO_REQUEST + fields + blake2b(self._shared(outcome.body), digest_size=_BODY_BYTES).digest()
 
     def shared_bytes(self, outcome: Outcome) -> int:
@@ -136,6 +140,11 @@ class AnswerDigest:
             meant = self._shared(b"\n".join(line for _, line in fields))
             known = self._heads[head] = blake2b(meant, digest_size=_FIELDS_BYTES).digest(), len(meant)
         return known
+
+    def _location(self, head: bytes) -> bytes:
+        """A form that is refused may differ from one that is saved in nothing else."""
+        line = next((line for name, line in self._meant(head) if name.lower() == "location"), None)
+        return _ANY_LOCATION if line is None else blake2b(self._shared(line), digest_size=len(_ANY_LOCATION)).digest()
 
     def parts(self, outcome: Outcome) -> dict[str, bytes]:
         """Return a short hash of each part of an answer that counts, by its name, to find out which one differs."""
@@ -168,8 +177,8 @@ def differing_part(one: bytes, other: bytes, parts: Iterable[str]) -> str:
     """Say which part of two answers differs, given their digests, and the names of what one of them has."""
     if (here := _status_text(one)) != (there := _status_text(other)):
         return f"status {here}, not {there}"
-    if _NO_FIELDS in (one[2:8], other[2:8]):
-        return "the body"
+    if _lacks_fields(one) or _lacks_fields(other):
+        return "Location" if _lead_apart(one, other) else "the body"
     fields = listed(name for name in parts if name not in ("status", "body"))
     field = f"a header field (among {fields})" if fields else "a header field"
     differing = [name for name, at in ((field, slice(4, 8)), ("the body", slice(8, 16))) if one[at] != other[at]]
@@ -192,6 +201,27 @@ def without_fields(digests: bytes) -> bytes:
     for start in range(0, len(digests), DIGEST_BYTES):
         rest[start + 2 : start + 8] = _NO_FIELDS
     return bytes(rest)
+
+
+def only_location(digests: bytes) -> bytes:
+    """As `without_fields`, but a redirect still tells where it leads."""
+    rest = bytearray(without_fields(digests))
+    for start in range(0, len(digests), DIGEST_BYTES):
+        rest[start + _LOCATION.start : start + _LOCATION.stop] = _location_of(digests[start : start + DIGEST_BYTES])
+    return bytes(rest)
+
+
+def _location_of(digest: bytes) -> bytes:
+    return digest[_LOCATION] if 300 <= status_of(digest) < 400 else _ANY_LOCATION
+
+
+def _lacks_fields(digest: bytes) -> bool:
+    return digest == only_location(digest)
+
+
+def _lead_apart(one: bytes, other: bytes) -> bool:
+    """Say whether both are redirects, and are known to lead to different places."""
+    return len({_location_of(one), _location_of(other)} - {_ANY_LOCATION}) == 2
 
 
 def status_of(digest: bytes) -> int:
@@ -232,7 +262,7 @@ def is_undone(agreed: bytes, ours: bytes, parts: Iterable[str]) -> bool:
     """
     if 300 <= status_of(agreed) == client_status(ours) < 400:
         may_be_a_cookie = agreed[8:] == ours[8:] and "set-cookie" in map(str.lower, parts)
-        return not may_be_a_cookie
+        return _lead_apart(agreed, ours) or not may_be_a_cookie
     return status_of(agreed) < 400 and client_status(ours) != status_of(agreed)
 
 
@@ -324,7 +354,9 @@ def _agree(one: bytes, other: bytes) -> bool:
         return True
     if _ONLY_STATUS in (one[_STATUS_BYTES:], other[_STATUS_BYTES:]):
         return one[:_STATUS_BYTES] == other[:_STATUS_BYTES]
-    return _NO_FIELDS in (one[2:8], other[2:8]) and one[:2] + one[8:] == other[:2] + other[8:]
+    if one[:2] + one[8:] != other[:2] + other[8:] or _lead_apart(one, other):
+        return False
+    return _lacks_fields(one) or _lacks_fields(other)
 
 
 def largest_side(answers: list[bytes]) -> int:

@@ -30,7 +30,7 @@ import structlog
 
 from outlive.durable import fsync_path, replace_file
 from outlive.errors import StorageBroken
-from outlive.replica.answers import DIGEST_BYTES, Ledger, any_server_error, without_fields
+from outlive.replica.answers import DIGEST_BYTES, FORMAT, Ledger, any_server_error, only_location, without_fields
 from outlive.replica.other_log import refuse_if_outvoted
 from outlive.storage.page_cache import cache_id
 from outlive.types import Index
@@ -59,7 +59,7 @@ class _Lengths:
 
 
 class KeptLedger(Ledger):
-    """The ledger in the file at `path`. Digests there that are of another `kind` say nothing of the fields any more.
+    """The ledger in the file at `path`. Digests there that are of another `kind` keep no field but a `Location`.
 
     `first_life` says that this replica has never run before.
     """
@@ -226,7 +226,8 @@ class KeptLedger(Ledger):
             raise StorageBroken(f"damaged after byte {end} - {self._path}", _REJOIN)
         self.forgotten_until = forgotten if is_whole and end == len(data) and forgotten != _NOT_KNOWN else None
         if kind != self.kind:
-            super().put(self.first, without_fields(self.run(self.first, self.agreed_at_start)))
+            weakened = only_location if kind.startswith(FORMAT) else without_fields
+            super().put(self.first, weakened(self.run(self.first, self.agreed_at_start)))
             self.dropped_failure = self.first_failure(self.agreed_at_start + 1)
             super().cut(self.agreed_at_start)  # those that are not agreed would count as other answers
             self.forgotten_until = None

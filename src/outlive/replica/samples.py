@@ -21,6 +21,7 @@ from typing import NamedTuple
 from outlive import limits
 from outlive.addresses import split_address
 from outlive.protocols.canonical import read_bytes
+from outlive.replica.answers import TRY_LATER
 from outlive.replica.difference import Difference
 from outlive.replica.fatal_reads import FatalReads
 from outlive.replica.letters import MISSING_STATE
@@ -114,7 +115,7 @@ class Samples:
         if not self._may_ask(head):
             return None
         status, digest = first = self._ask(request := read_bytes(head, index, b""), limits.SAMPLE_SECONDS_MAX)
-        if status in _TURNED_AWAY + _NOT_UP:
+        if status in _NOT_UP + TRY_LATER:
             return None
         steady = status != 200 or all(self._ask(request, limits.SAMPLE_SECONDS_MAX) == first for _ in range(2))
         return Probed(status, digest[HASH_BYTES:] if status == 200 else b"") if steady else None

@@ -33,7 +33,7 @@ from outlive import limits
 from outlive.consensus.core import Change
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered, OrderingStatus
-from outlive.replica.answers import AnswerDigest, is_lasting_refusal, makes_good, without_fields
+from outlive.replica.answers import AnswerDigest, is_lasting_refusal, makes_good
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applied, Applier
 from outlive.replica.broken_off import is_broken_off, service_status
 from outlive.replica.difference import DAMAGE, Difference, first_difference
@@ -186,7 +186,7 @@ class StandIn:
         self._samples = samples
         self._options = options
         self._ignored = ignored
-        self._digest_of = AnswerDigest(places=homes)
+        self.digest_of = AnswerDigest(options.majority.noise, homes)
         self._numbers = itertools.count(1)
 
     def room(self) -> Path:
@@ -214,7 +214,7 @@ class StandIn:
     def _contradicts(self, ours: Outcome, theirs: Outcome) -> bool:
         """A success has to be the same. A refusal must not become one, or a coupon that was used is good again."""
         if theirs.status < 400:
-            return without_fields(self._digest_of(ours)) != without_fields(self._digest_of(theirs))
+            return self.digest_of(ours) != self.digest_of(theirs)
         return is_lasting_refusal(theirs.status) and ours.status < 400
 
     def find_nothing(self) -> None:
