@@ -415,8 +415,7 @@ async def test_a_replica_comes_and_another_goes(durable: Cluster, leaving: str, 
     gone = await (durable.leader() if leaving == "leader" else durable.follower())
     await make_change(durable, gone.me, None)
     await until(lambda: gone.broken)
-    assert isinstance(gone.broken[0], IdentityRefused)
-    assert len(gone.broken) == 1
+    assert [type(error) for error in gone.broken] == [IdentityRefused]
     assert not gone.ordering.propose(batch("refused"))
     await durable.stop(gone.me)
     await write(durable, "e")

@@ -62,6 +62,9 @@ class Shop(TinyService):
             case "POST", path if path.startswith("/coupons/"):
                 status = 409 if path in state["used"] else 200
                 state["used"].append(path)
+            case "POST", "/passes":
+                state["last_id"] += 1
+                said, fields = state["last_id"], b"Expires: %d\r\n" % next(self.clock)
             case "POST", "/tickets":
                 state["last_id"] += 1
                 fields = b"Location: /tickets/%d\r\n" % state["last_id"]
@@ -96,7 +99,7 @@ class Checked:
         address, work = self.shop.address, self.directory / str(len(self.process.lives))
         driver, samples = HttpDriver(address, "/snapshot", "/snapshot"), Samples(address, ignored)
         stand_in = StandIn(
-            work, self.process, driver, samples, CopyOptions(CLUSTER, ALONE, address, work, HttpLimits()), ignored
+            work, self.process, driver, samples, CopyOptions(CLUSTER, ALONE, address, work, HttpLimits())
         )
         return await cross_check(stand_in, start, self.end, self.log[start.slot if start else 0 :])
 
@@ -120,16 +123,16 @@ async def test_what_the_export_forgets_is_named_by_a_read_that_no_client_sent(
     checked.shop.forgets = (key,)
     report = await checked.report()
     assert (report.result, str(report.difference)) == ("failed", f"GET {read}, its answer")
-    if key == "last_id":  # this one has left wrong ids in the export, too
-        assert str((await checked.report(f"GET {read}")).difference) == "/orders/1/id"
-    assert await checked.report(f"GET {read}", "/orders/*/id") == DrillReport("passed")
+    assert await checked.report(f"GET {read}") == DrillReport("passed")
 
 
-async def test_a_counter_that_shows_only_in_a_field_is_found(tmp_path: Path) -> None:
-    checked = Checked(tmp_path, [b"/tickets"] * 3)
+@pytest.mark.parametrize("path", ["/tickets", "/passes"], ids=["in a field", "beside a field with the time"])
+async def test_a_counter_that_shows_only_in_an_answer_is_found(tmp_path: Path, path: str) -> None:
+    checked = Checked(tmp_path, [path.encode()] * 3)
+    checked.shop.clock = itertools.count()
     assert await checked.report() == DrillReport("passed")
     checked.shop.forgets = ("last_id",)
-    assert str((await checked.report()).difference) == "POST /tickets, its answer"
+    assert str((await checked.report()).difference) == f"POST {path}, its answer"
 
 
 async def test_what_was_deleted_must_not_come_back(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ deploy rests on its export. Sample reads only show what clients have read lately
 So two stand-ins execute the same log, and one is restarted from its export on the way and at the end. A counter that
 the export forgets shows in the answer to the next write, and a name that was taken in a refusal that turns into a
 success. Other data shows when both are *probed*: by a GET of the paths that were written to. No living copy is asked
-so, for some handlers take any method for a write. Last, their exports are compared.
+so, for some handlers take any method for a write.
 
 No write is made up, and no stand-in gets one twice. The service could pass it on to the world outside.
 """
@@ -74,7 +74,7 @@ async def cross_check(
 async def _differing(
     stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered], kinds: Sequence[Kind]
 ) -> dict[object, Difference]:
-    """Return the answers and the state that a restart changes, each by what it was without that and with it."""
+    """Return the requests that a restart changes, each by what was answered without it and with it."""
     probes = probes_for(kinds)
     try:
         straight = await stand_in.carry_on(start, log, end, probes=probes)
@@ -85,13 +85,10 @@ async def _differing(
     restarted = await stand_in.carry_on(start, log, end, probes=probes, restarts=[*restarts_for(kinds), end.index])
     found: dict[object, Difference] = {}
     for index, place in stand_in.misanswered(restarted, straight.outcomes, log).items():
-        one, other = straight.outcomes[index], restarted.outcomes[index]
-        found[index, stand_in.digest_of(one), stand_in.digest_of(other)] = place
+        found[index, stand_in.digests(straight.outcomes[index], restarted.outcomes[index])] = place
     for head, expected, got in zip(probes, straight.probed, restarted.probed, strict=True):
         if expected and got and expected != got:
             found[head, expected, got] = place_of(head)
-    if parted := stand_in.between(straight.state, restarted.state):
-        found[straight.state.manifest.service, restarted.state.manifest.service] = parted
     return found
 
 

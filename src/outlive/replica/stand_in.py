@@ -33,7 +33,7 @@ from outlive import limits
 from outlive.consensus.core import Change
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered, OrderingStatus
-from outlive.replica.answers import AnswerDigest, is_lasting_refusal, makes_good
+from outlive.replica.answers import AnswerDigest, is_lasting_refusal, makes_good, without_fields
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applied, Applier
 from outlive.replica.broken_off import is_broken_off, service_status
 from outlive.replica.difference import DAMAGE, Difference, first_difference
@@ -186,7 +186,7 @@ class StandIn:
         self._samples = samples
         self._options = options
         self._ignored = ignored
-        self.digest_of = AnswerDigest(options.majority.noise, homes)
+        self._digest_of = AnswerDigest(options.majority.noise, homes)
         self._numbers = itertools.count(1)
 
     def room(self) -> Path:
@@ -211,10 +211,20 @@ class StandIn:
                     found[index] = Difference(request_line(command.head), ANSWER, MISSING_STATE)
         return {index: place for index, place in found.items() if not any(map(place.is_within, self._ignored))}
 
+    def digests(self, one: Outcome, other: Outcome) -> tuple[bytes, bytes]:
+        """Return what is compared of two answers. Their fields count only if all else is the same.
+
+        A body that names the stand-in's home has another ETag. And a time in a field must not hide a wrong body.
+        """
+        here, there = self._digest_of(one), self._digest_of(other)
+        is_rest_equal = (one.status, one.body) == (other.status, other.body)
+        return (here, there) if is_rest_equal else (without_fields(here), without_fields(there))
+
     def _contradicts(self, ours: Outcome, theirs: Outcome) -> bool:
         """A success has to be the same. A refusal must not become one, or a coupon that was used is good again."""
         if theirs.status < 400:
-            return self.digest_of(ours) != self.digest_of(theirs)
+            here, there = self.digests(ours, theirs)
+            return here != there
         return is_lasting_refusal(theirs.status) and ours.status < 400
 
     def find_nothing(self) -> None:
