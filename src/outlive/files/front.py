@@ -15,6 +15,7 @@ from outlive.errors import NetworkRefused
 from outlive.files.door import Door
 from outlive.files.http_door import HttpDoor
 from outlive.replica.relay import keep_alive
+from outlive.transport.listening import accept_last, close_soon
 
 log = structlog.get_logger(room="files")
 
@@ -62,13 +63,14 @@ class FilesFront:
 
     def leave(self, address: str) -> None:
         """Take no more clients there; those who came live on."""
-        for listener in self._listeners.pop(address):
-            listener.close()
+        listeners = self._listeners.pop(address)
+        accept_last(listeners[0], self._admit)  # a queue is left to the others
+        for listener in listeners:
+            close_soon(listener)
 
     async def drain(self, seconds: float) -> None:
         """Take no more clients, and give those who wait for an answer so long to get it."""
-        for address in tuple(self._listeners):
-            self.leave(address)
+        self._stop_listening()
         for door in tuple(self._doors):
             door.retire()
         with contextlib.suppress(TimeoutError):
@@ -84,10 +86,14 @@ class FilesFront:
 
     def close(self) -> None:
         """Take no more clients, and cut those who are there."""
-        for address in tuple(self._listeners):
-            self.leave(address)
+        self._stop_listening()
         for door in tuple(self._doors):
             door.abort()
+
+    def _stop_listening(self) -> None:
+        while self._listeners:
+            for listener in self._listeners.popitem()[1]:
+                listener.close()
 
     def _make_room(self) -> bool:
         """Cut a client that only holds its place; say whether there was one."""

@@ -25,6 +25,7 @@ from outlive.protocols.fields import HttpLimits
 from outlive.protocols.problems import problem
 from outlive.protocols.requests import Request
 from outlive.protocols.responses import response_bytes
+from outlive.transport.listening import accept_last, close_soon
 
 _BACKLOG = 1024
 _OVERLOADED = response_bytes(
@@ -120,15 +121,16 @@ class HttpServer:
         return address
 
     def leave(self, address: str) -> None:
-        """Stop listening on a bound address; its connections live on."""
-        for listener in self._listeners.pop(address):
-            listener.close()
+        """Stop listening on a bound address without TLS. Whoever has connected by now is still served."""
+        listeners = self._listeners.pop(address)
+        accept_last(listeners[0], lambda: Connection(self, asyncio.get_running_loop()))  # a queue is left to the others
+        for listener in listeners:
+            close_soon(listener)
 
     async def drain(self, seconds: float) -> None:
         """Stop listening, end tunnels, let requests under way be answered, for at most `seconds`, and close."""
         self.draining = True
-        for address in list(self._listeners):
-            self.leave(address)
+        self._stop_listening()
         for connection in list(self._connections):
             connection.close_if_idle()
         with contextlib.suppress(TimeoutError):
@@ -138,8 +140,7 @@ class HttpServer:
 
     def close(self) -> None:
         """Stop listening and cut every connection."""
-        for address in list(self._listeners):
-            self.leave(address)
+        self._stop_listening()
         if self._sweeper is not None:
             self._sweeper.cancel()
             self._sweeper = None
@@ -176,6 +177,11 @@ class HttpServer:
         self._connections.discard(connection)
         if not self._connections:
             self._emptied.set()
+
+    def _stop_listening(self) -> None:
+        while self._listeners:
+            for listener in self._listeners.popitem()[1]:
+                listener.close()
 
     async def _wait_until_empty(self) -> None:
         while self._connections:

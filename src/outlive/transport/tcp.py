@@ -30,10 +30,11 @@ from outlive.transport.connection import Connection, Gate
 from outlive.transport.dismissal import Dismissal
 from outlive.transport.greeter import Greeter
 from outlive.transport.link import Link, SendCounts
+from outlive.transport.listening import close_soon
 from outlive.types import Membership, ReplicaId
 from outlive.wire import Channel, Hello, decode_commits, encode_commits, encode_frame
 
-ACCEPT_TURNS = 4
+ACCEPT_TURNS = 5
 """Turns of the loop until a connection that it has accepted is known to us, and can be dropped."""
 OBJECTION_SECONDS = HELLO_SECONDS_MAX + RECONNECT_SECONDS_MAX
 """Enough for a peer to give up its last attempt, dial this replica again, and dismiss it."""
@@ -283,13 +284,8 @@ class _Accepted(Connection):
 
 
 async def _stop_listening(server: asyncio.Server) -> None:
-    """Return once all that it has accepted is known to us. asyncio loses what it accepts just before `close`."""
-    loop = server.get_loop()
-    if isinstance(loop, asyncio.SelectorEventLoop):
-        for listener in server.sockets:
-            loop.remove_reader(listener)
-        await asyncio.sleep(0)
-    server.close()
+    """Return once all that it has accepted is known to us."""
+    close_soon(server)
     for _ in range(ACCEPT_TURNS):
         await asyncio.sleep(0)
 

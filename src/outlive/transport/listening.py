@@ -1,0 +1,46 @@
+"""How to stop listening without losing those who have just connected.
+
+The kernel resets connections that wait at a socket which is closed. And asyncio's own loop forgets one that it has
+accepted in the turn before: its client would hang until the garbage collector comes by.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import socket
+from collections.abc import Callable
+
+_connecting: set[asyncio.Task[None]] = set()
+"""The loop does not keep its tasks alive."""
+
+
+def close_soon(server: asyncio.Server) -> None:
+    """Accept no more, and close by the next turn of the loop."""
+    loop = server.get_loop()
+    if isinstance(loop, asyncio.SelectorEventLoop):
+        for listener in server.sockets:
+            loop.remove_reader(listener)
+        loop.call_soon(server.close)
+    else:
+        server.close()
+
+
+def accept_last(server: asyncio.Server, protocol: Callable[[], asyncio.Protocol]) -> None:
+    """Take all who wait at a server without TLS, and refuse whoever comes later. No other process may accept there."""
+    for listener in server.sockets:
+        # Without descriptors, the rest is reset.
+        with contextlib.suppress(OSError), socket.socket(fileno=os.dup(listener.fileno())) as own:
+            with contextlib.suppress(BlockingIOError):
+                while True:
+                    _connecting.add(task := asyncio.create_task(_connect(own.accept()[0], protocol)))
+                    task.add_done_callback(_connecting.discard)
+            own.shutdown(socket.SHUT_RD)
+
+
+async def _connect(client: socket.socket, protocol: Callable[[], asyncio.Protocol]) -> None:
+    try:
+        await asyncio.get_running_loop().connect_accepted_socket(protocol, client)
+    except OSError:  # it has gone already
+        client.close()
