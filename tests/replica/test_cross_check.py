@@ -87,7 +87,7 @@ class Checked:
     def __init__(self, directory: Path, writes: Sequence[bytes] = WRITES, refused: int = 5) -> None:
         self.shop, self.directory, sessions = Shop(), directory, SessionTable()
         self.process = Process(self.shop)
-        head = b"POST %b HTTP/1.1\r\nHost: shop\r\nCookie: me\r\nContent-Length: 1\r\n"
+        head = b"POST %b HTTP/1.1\r\nHost: shop\r\nCookie: me\r\nIf-None-Match: *\r\nContent-Length: 1\r\n"
         commands = [msgspec.structs.replace(command(n), head=head % path) for n, path in enumerate(writes, 1)]
         for index, one in enumerate(commands[:-1], 1):
             sessions.store(index, one, Outcome(400 if index == refused else 200, b"", b""))

@@ -441,3 +441,12 @@ def test_a_field_that_is_added_to_every_item_hides_no_other_change(tmp_path: Pat
     first, *more = gravest_differences(given, back, tmp_path, ())
     told = "changes /items/0/name; changes /next; adds /items/1/done, and at least 1999 more ("
     assert told in not_taken_back(first, more=more).why
+
+
+@pytest.mark.parametrize(("one", "other", "differs"), [(b"{1}", b"{2}", True), (b"", bytes(4096), False)])
+def test_what_follows_a_database_in_an_export_counts(tmp_path: Path, one: bytes, other: bytes, differs: bool) -> None:
+    """Zeros do not: SQLite may grow a file ahead of its pages."""
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.execute("CREATE TABLE notes (text)")
+        image = database.serialize()
+    assert bool(Pair(tmp_path).of(image + one, image + other)) == differs

@@ -35,7 +35,8 @@ PARENTS_MAX = 3
 """So many paths above each are probed, too."""
 RESTARTS_MAX = 2
 """On the way. Each adds a start of the service to the start of a run."""
-_OF_THE_BODY = re.compile(rb"^content-[\w-]+:.*\n", re.IGNORECASE | re.MULTILINE)
+_FOR_THE_WRITE = re.compile(rb"^(?:content-[\w-]+|if(?:-[\w-]+)?|range|prefer):.*\n", re.IGNORECASE | re.MULTILINE)
+"""With a write's conditions, a probe would get 304 or 412 whatever the service holds."""
 _AN_ID = re.compile(rb"/[^/]*\d[^/]*")
 
 
@@ -128,7 +129,7 @@ def restarts_for(kinds: Sequence[Kind]) -> list[Index]:
 def probes_for(kinds: Sequence[Kind]) -> list[bytes]:
     """Return the heads of reads. They have the fields of a write, for they may take the same login."""
     heads = {path: kind.last.head.partition(b"\r\n")[2] for kind in kinds for path in _with_parents(_path(kind.last))}
-    return [b"GET %b HTTP/1.1\r\n%b" % (path, _OF_THE_BODY.sub(b"", fields)) for path, fields in heads.items()]
+    return [b"GET %b HTTP/1.1\r\n%b" % (path, _FOR_THE_WRITE.sub(b"", fields)) for path, fields in heads.items()]
 
 
 def _path(command: Command) -> bytes:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import filecmp
 import fnmatch
 import glob
+import hashlib
 import itertools
 import json
 import operator
@@ -185,6 +186,9 @@ def _kind(path: Path, root: Path) -> str:
 
 def _of_files(name: str, one: Path, other: Path) -> Iterator[Difference]:
     if _is_database(one) and _is_database(other):
+        # In a directory, old pages may lie there. An export may go on with something else.
+        if not name and _hash_of_rest(one) != _hash_of_rest(other):
+            yield Difference(WHOLE, f"{_IN_BYTES}bytes after its database", CHANCE)
         yield from _of_databases(name, one, other)
         return
     try:
@@ -223,6 +227,18 @@ def _is_database(path: Path) -> bool:
     beside = [*filter(os.path.lexists, (f"{path}{end}" for end in _BESIDE_SQLITE))]
     is_plain = all(os.path.realpath(one) == one and os.path.isfile(one) for one in (str(path), *beside))
     return is_plain and not any(map(_names_super_journal, beside))
+
+
+def _hash_of_rest(database: Path) -> bytes:
+    """Return a hash of what follows the last page, but for zeros at its end ("Database File Format", §1.3)."""
+    rest = hashlib.blake2b()
+    with database.open("rb") as file:
+        header = file.read(32)
+        page_bytes, pages = int.from_bytes(header[16:18]), int.from_bytes(header[28:32])
+        file.seek(min(pages * (65536 if page_bytes == 1 else page_bytes), database.stat().st_size))
+        while piece := file.read(limits.SNAPSHOT_CHUNK_BYTES):
+            rest.update(piece.rstrip(b"\0"))
+    return rest.digest()
 
 
 def _names_super_journal(path: str) -> bool:
