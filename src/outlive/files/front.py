@@ -15,7 +15,7 @@ from outlive.errors import NetworkRefused
 from outlive.files.door import Door
 from outlive.files.http_door import HttpDoor
 from outlive.replica.relay import keep_alive
-from outlive.transport.listening import accept_last, close_soon
+from outlive.transport.listening import accept_last, close_soon, finish_accepting
 
 log = structlog.get_logger(room="files")
 
@@ -70,7 +70,9 @@ class FilesFront:
 
     async def drain(self, seconds: float) -> None:
         """Take no more clients, and give those who wait for an answer so long to get it."""
-        self._stop_listening()
+        for address in tuple(self._listeners):
+            self.leave(address)
+        await finish_accepting()
         for door in tuple(self._doors):
             door.retire()
         with contextlib.suppress(TimeoutError):
@@ -86,14 +88,11 @@ class FilesFront:
 
     def close(self) -> None:
         """Take no more clients, and cut those who are there."""
-        self._stop_listening()
-        for door in tuple(self._doors):
-            door.abort()
-
-    def _stop_listening(self) -> None:
         while self._listeners:
             for listener in self._listeners.popitem()[1]:
                 listener.close()
+        for door in tuple(self._doors):
+            door.abort()
 
     def _make_room(self) -> bool:
         """Cut a client that only holds its place; say whether there was one."""

@@ -12,6 +12,8 @@ import os
 import socket
 from collections.abc import Callable
 
+ACCEPT_TURNS = 5
+"""Of the loop, until the protocol of a connection that it has accepted is told so."""
 _connecting: set[asyncio.Task[None]] = set()
 """The loop does not keep its tasks alive."""
 
@@ -37,6 +39,12 @@ def accept_last(server: asyncio.Server, protocol: Callable[[], asyncio.Protocol]
                     _connecting.add(task := asyncio.create_task(_connect(own.accept()[0], protocol)))
                     task.add_done_callback(_connecting.discard)
             own.shutdown(socket.SHUT_RD)
+
+
+async def finish_accepting() -> None:
+    """Return once all connections that were accepted are made, so that they can be closed."""
+    for _ in range(ACCEPT_TURNS):
+        await asyncio.sleep(0)
 
 
 async def _connect(client: socket.socket, protocol: Callable[[], asyncio.Protocol]) -> None:

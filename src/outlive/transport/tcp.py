@@ -30,12 +30,10 @@ from outlive.transport.connection import Connection, Gate
 from outlive.transport.dismissal import Dismissal
 from outlive.transport.greeter import Greeter
 from outlive.transport.link import Link, SendCounts
-from outlive.transport.listening import close_soon
+from outlive.transport.listening import close_soon, finish_accepting
 from outlive.types import Membership, ReplicaId
 from outlive.wire import Channel, Hello, decode_commits, encode_commits, encode_frame
 
-ACCEPT_TURNS = 5
-"""Turns of the loop until a connection that it has accepted is known to us, and can be dropped."""
 OBJECTION_SECONDS = HELLO_SECONDS_MAX + RECONNECT_SECONDS_MAX
 """Enough for a peer to give up its last attempt, dial this replica again, and dismiss it."""
 
@@ -169,7 +167,8 @@ class TcpMesh:
             task.cancel()
         await asyncio.gather(*self._dialling.values(), return_exceptions=True)
         if self._server:
-            await _stop_listening(self._server)
+            close_soon(self._server)
+            await finish_accepting()
         connections = list(self._gate.open)
         for connection in connections:
             connection.abort()
@@ -281,13 +280,6 @@ class _Accepted(Connection):
         """Have the mesh forget it."""
         super().connection_lost(error)
         self._mesh.ended(self, self._sender)
-
-
-async def _stop_listening(server: asyncio.Server) -> None:
-    """Return once all that it has accepted is known to us."""
-    close_soon(server)
-    for _ in range(ACCEPT_TURNS):
-        await asyncio.sleep(0)
 
 
 def _readable(membership: Membership) -> dict[ReplicaId, Address]:
