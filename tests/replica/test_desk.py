@@ -22,7 +22,7 @@ from tests.replica.parts import (
 
 from outlive import limits
 from outlive.replica.answers import NOT_EXECUTED, UNKNOWN, to_request
-from outlive.replica.desk import KEY_IN_FLIGHT, NOT_READY, OVERLOADED
+from outlive.replica.desk import KEY_IN_FLIGHT, NOT_KNOWN_YET, NOT_READY, OVERLOADED
 from outlive.replica.letters import OLD_HALT, letter, refusal_for
 from outlive.replica.notes import FOR_EVER, SetAside, note_command
 from outlive.replica.peers import CODEC, Answers
@@ -218,7 +218,7 @@ async def test_the_outcome_of_an_earlier_request_can_be_asked_for(copy: Copy) ->
     assert found == Reply(first.outcome, 1, first.request_id, replayed=True)
     assert copy.desk.outcome(b"?" * 16) is None
     copy.ready = False
-    assert (copy.desk.outcome(first.request_id), copy.desk.outcome(b"?" * 16)) == (found, Reply(NOT_READY, 0))
+    assert (copy.desk.outcome(first.request_id), copy.desk.outcome(b"?" * 16)) == (found, Reply(NOT_KNOWN_YET, 0))
     copy.ready = True
 
 
@@ -386,7 +386,7 @@ async def test_an_outcome_that_waits_for_a_majority_is_not_called_unknown(copy: 
     never_agreed(copy)
     copy.submit()
     await until(lambda: copy.applier.applied == 1)
-    assert copy.desk.outcome(copy.proposed()[0].request_id) == Reply(NOT_READY, 0)
+    assert copy.desk.outcome(copy.proposed()[0].request_id) == Reply(NOT_KNOWN_YET, 0)
 
 
 def never_agreed(copy: Copy) -> None:
@@ -529,7 +529,7 @@ async def test_an_answer_in_a_retrial_leaves_only_once_that_is_compared(copy: Co
     copy.applier.until = 2
     copy.applier.advance()
     await until(lambda: copy.majority.agreement.confirmed == 2)
-    assert (replies, copy.desk.outcome(copy.proposed()[0].request_id)) == ([], Reply(NOT_READY, 0))
+    assert (replies, copy.desk.outcome(copy.proposed()[0].request_id)) == ([], Reply(NOT_KNOWN_YET, 0))
     copy.applier.until = FOR_EVER
     copy.applier.advance()
     assert (await answer(replies)).outcome.body == b"1"

@@ -449,4 +449,5 @@ def test_what_follows_a_database_in_an_export_counts(tmp_path: Path, one: bytes,
     with closing(sqlite3.connect(":memory:")) as database:
         database.execute("CREATE TABLE notes (text)")
         image = database.serialize()
-    assert bool(Pair(tmp_path).of(image + one, image + other)) == differs
+    patterns = [place.pattern for place in Pair(tmp_path).of(image + one, image + other)]
+    assert patterns == ["the state, after its database"] * differs

@@ -21,7 +21,7 @@ A digest may tell less than that. Then it agrees with all that are the same in w
 
 So it takes `matching_count` to compare with the ledger. Votes are counted by `==`, once `Agreement._count` has brought
 them to one form. Whoever hashes digests needs one form too, so the applier gives histories and retrials that of its own
-answer. Only for a command that is left out does it take the ledger's, which is a failure and has no weaker form.
+answer. Only for a command that is left out does it take the ledger's, and completes that by `to_request`.
 
 UNKNOWN says that there is no answer to hold a copy to. It matches every digest, so each source needs a guard:
 

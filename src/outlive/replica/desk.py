@@ -55,6 +55,14 @@ NOT_READY = problem(
     retryable=True,
     retry_after=1,
 )
+NOT_KNOWN_YET = problem(
+    503,
+    "not_ready",
+    "This replica can't tell yet what became of the request",
+    "it may have been executed, so don't send it anew; ask again, or ask another replica",
+    retryable=True,
+    retry_after=1,
+)
 DISK_FULL = problem(
     507,
     "disk_full",
@@ -303,9 +311,9 @@ class AnswerDesk:
         """
         session = self._applier.sessions.find(request_id)
         if session is None:
-            return None if self._readiness.ready else Reply(NOT_READY, 0)
+            return None if self._readiness.ready else Reply(NOT_KNOWN_YET, 0)
         if not self._majority.may_answer(session.index):
-            return Reply(NOT_READY, 0)
+            return Reply(NOT_KNOWN_YET, 0)
         return Reply(session.outcome, session.index, request_id, replayed=True)
 
     def in_flight(self) -> int:

@@ -188,7 +188,7 @@ def _of_files(name: str, one: Path, other: Path) -> Iterator[Difference]:
     if _is_database(one) and _is_database(other):
         # In a directory, old pages may lie there. An export may go on with something else.
         if not name and _hash_of_rest(one) != _hash_of_rest(other):
-            yield Difference(WHOLE, f"{_IN_BYTES}bytes after its database", CHANCE)
+            yield Difference(WHOLE, "after its database", CHANCE)
         yield from _of_databases(name, one, other)
         return
     try:

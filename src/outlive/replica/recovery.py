@@ -221,8 +221,9 @@ class Recovery:
         `catching_up`     there was only a dummy        goes on      plays no part: see `_catch_up`
         `dying`           is a suspect, unless agreed   may begin    counts
 
-        `_distrust_index` has the two exceptions to that distrust. Nothing is awaited between `_why_not_replay` and
-        here, or a trouble of the new service could be thrown away with those of the old one.
+        `failing` acts in its own task, so what it has done stands even if an earlier row holds too. `_distrust_index`
+        has the two exceptions to that distrust. Nothing is awaited between `_why_not_replay` and here, or a trouble
+        of the new service could be thrown away with those of the old one.
         """
         while not self._troubles.empty():
             self._troubles.get_nowait()  # it was about the service that is gone

@@ -53,7 +53,7 @@ class Verdict(NamedTuple):
     final: bool = False
     """The outcome is what became of the request id: it is remembered, and a retry gets it too."""
     digest: bytes = NOT_EXECUTED
-    """Of the answer, if there is one: what this copy gave before."""
+    """What is compared with the peers: the recorded failure of a command that is left out, or a retrial's answer."""
     letter: Letter | None = None
     """The command is set aside because of it."""
 
