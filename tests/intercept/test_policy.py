@@ -67,7 +67,7 @@ def test_escapes_do_not_lead_around_a_route(target: bytes) -> None:
         b"/health/../incr", b"/health/%2e%2e/incr", b"/./incr", b"//incr", b"/incr/.", b"/x/..", b"/a%2fb",
         b"/a%2Fb", b"/a%5cb", b"/health\\..\\incr", b"/incr;x=y", b"/incr%3bx", b"/incr%00", b"/incr%0a",
         b"/incr%zz", b"/incr%4", b"/incr%",
-        b"/health%2f%2e%2e%2fincr", b"/incr%FF", b"/in%C3cr",
+        b"/health%2f%2e%2e%2fincr", b"/incr%FF", b"/in%C3cr", b"/incr%3Fa", b"/incr%23a", b"/incr%20", b"/%78/a%3Fb",
     ],
 )  # fmt: skip
 def test_a_path_that_can_be_read_in_two_ways_is_ordered(target: bytes) -> None:

@@ -451,3 +451,10 @@ def test_what_follows_a_database_in_an_export_counts(tmp_path: Path, one: bytes,
         image = database.serialize()
     patterns = [place.pattern for place in Pair(tmp_path).of(image + one, image + other)]
     assert patterns == ["the state, after its database"] * differs
+
+
+@pytest.mark.parametrize("pragma", ["user_version", "application_id"])
+def test_a_number_in_the_header_of_a_database_counts(tmp_path: Path, pragma: str) -> None:
+    with closing(sqlite3.connect(":memory:")) as database:
+        images = [database.execute(f"PRAGMA {pragma} = {number}").connection.serialize() for number in (1, 2)]
+    assert {place.where for place in Pair(tmp_path).of(*images)} == {f"the state, pragma {pragma}"}

@@ -6,8 +6,9 @@ stands for anything within a segment, `**` for anything at all. GET in a route c
 the same handler.
 
 Where routes are set, a path that could be understood in two ways (dot segments, doubled or encoded slashes,
-backslashes, path parameters, broken escapes, bytes that are not UTF-8) matches none. It is ordered if any path with its
-method may be, so that no write gets by. Else it reads: an ordered read that answers by chance would stop all writes.
+backslashes, path parameters, an encoded ? or #, a space at its end, broken escapes, bytes that are not UTF-8) matches
+none. It is ordered if any path with its method may be, so that no write gets by. Else it reads: an ordered read that
+answers by chance would stop all writes.
 So that no write gets by, an ordered route also matches whatever the case, with or without a slash at the end: Express
 takes those for the same. Any other route has to match without decoding too: for Express, /%73earch is not /search.
 """
@@ -24,7 +25,7 @@ import msgspec
 from outlive.errors import Misuse
 from outlive.protocols.fields import SAFE_METHODS
 
-_TWOFOLD = re.compile(rb"//|/\.\.?(?:/|\Z)|[\\;\x00-\x1f\x7f]|%(?:2[Ff]|5[Cc])|%(?![0-9A-Fa-f]{2})")
+_TWOFOLD = re.compile(rb"//|/\.\.?(?:/|\Z)| \Z|[\\;?#\x00-\x1f\x7f]|%(?:2[Ff]|5[Cc])|%(?![0-9A-Fa-f]{2})")
 _NEEDED_ESCAPE = re.compile(rb"%(?:20|[89A-Fa-f][0-9A-Fa-f])")
 _FOREIGN = re.compile(r"\{.*?\}|<.*?>|(?<=/):\w+|\?|%[0-9A-Fa-f]{2}")
 """As frameworks and URLs write paths. Such a route would match no request, and nobody would notice."""

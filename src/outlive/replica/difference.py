@@ -52,7 +52,11 @@ _READ_AS_NUMBER = re.compile(r"[-+]?[0-9]")
 """The integrity check takes such a name for a number of errors, and checks all tables."""
 _CHECKED_SCHEMA_MAX = 1000
 """Tables, indexes and the like. The check of one table looks at all of them."""
-_SCHEMA = "SELECT type, name, sql FROM sqlite_master UNION SELECT 'pragma', 'user_version', * FROM pragma_user_version"
+_SCHEMA = """
+    SELECT type, name, sql FROM sqlite_master UNION
+    SELECT 'pragma', 'user_version', * FROM pragma_user_version UNION
+    SELECT 'pragma', 'application_id', * FROM pragma_application_id
+"""
 _BESIDE_SQLITE = ("-wal", "-shm", "-journal")
 """Files that belong to the database of the same name, which is read together with them."""
 _ID = re.compile(
