@@ -224,6 +224,7 @@ async def test_a_post_that_is_routed_as_a_read_hides_no_write(door: Door) -> Non
         (b"GET /x/go/a", b"X-Script_Name: /x", 400),
         (b"GET /x/go/a", b"Script.Name: /x", 400),
         (b"GET /xgo/a", b"X-Script-Name: /x/", 400),
+        (b"GET /%78/like/a/up", b"X-Script-Name: /x", 400),
         (b"POST /search/apple", b"X-Script-Name: /app", 200),
         (b"GET /x/go/a", b"SCRIPT_NAME: /x\xa0", 400),
         (b"GET /x/go/a", b"X-Script-Name: /y, /x", 400),
