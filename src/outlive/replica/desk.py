@@ -502,7 +502,7 @@ class AnswerDesk:
             self._served_at = now
         is_away = now - self._served_at > limits.UNPROPOSED_SECONDS_MAX
         for request_id, waiter in list(self._waiters.items()):
-            # A client with a key gets the answer at once from another replica. Others wait while a rebuild may help.
+            # A client with a key may get the answer from another replica. Others wait while a rebuild may help.
             elsewhere = is_away and waiter.taken and (waiter.fingerprint or self._majority.rebuilds_failed)
             waited_long = not waiter.taken and now - waiter.born_at > limits.UNPROPOSED_SECONDS_MAX
             if refusal := self._refusal_if_set_aside(waiter):
@@ -519,7 +519,7 @@ class AnswerDesk:
     def _refusal_if_set_aside(self, waiter: Waiter) -> Outcome | None:
         """Return the refusal of a command that this copy has answered, and that is set aside now.
 
-        The rebuild would tell the same, after its deadline. For a command that failed here, only the rebuild does.
+        The rebuild would tell the same, but too late for the client. If the command failed here, only that does.
         """
         if (letter := self._majority.last_set_aside) is None or not waiter.executed_at:
             return None

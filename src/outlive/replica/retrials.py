@@ -9,7 +9,7 @@ So it is when an operator sets a command aside: what came after it may be answer
 
 Say that 8 and 9 wait behind an undecided 7, which an operator drops by a note at 10:
 
-    `rulings`       sets 7 aside, and excuses 7 to 9: once agreed, those answers bind no copy (`excuses`)
+    `rulings`       sets 7 aside, and excuses 7 to 9: once agreed, only their failures bind (`excuses`)
     `majority`      has a copy rebuilt if it has executed 7, and gives each answer to the `Retrial`
     the note at 10  is answered with a digest of 7 to 9 (`Majority.heed`), and compared like any command
     `desk`          holds the answers to 8 and 9 until then (`Majority.may_answer`); `checkpoints` takes no snapshot
