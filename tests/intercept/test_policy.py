@@ -129,3 +129,9 @@ def test_an_escaped_letter_leads_to_no_route_but_an_ordered_one() -> None:
 )
 def test_an_ordered_route_matches_in_any_case_of_any_alphabet(glob: str, path: bytes) -> None:
     assert RoutePolicy([Route(glob, Mode.ORDERED)]).match(b"GET", path).mode is Mode.ORDERED
+
+
+def test_a_slash_at_the_end_does_not_turn_a_write_into_a_read() -> None:
+    """For Express, /queries/ is /queries, and no query with an empty name."""
+    policy = RoutePolicy([Route("/queries/*", Mode.READ, methods=("POST",))])
+    assert [policy.match(b"POST", path).mode for path in (b"/queries/", b"/queries/a")] == [Mode.ORDERED, Mode.READ]

@@ -113,6 +113,8 @@ def _compile(route: Route) -> re.Pattern[bytes]:
         raise Misuse(f"route path {glob!r} has {found[0]!r}, which would be taken literally", hint)
     parts = re.split(r"(\*\*|\*)", fold_case(glob.encode()).decode().removesuffix("/") if lenient else glob)
     pattern = "".join([_WILDCARDS.get(part, re.escape(part)) for part in parts])
+    if not lenient and glob.endswith("/*"):  # for Express, /queries/ is /queries, which may be a write
+        pattern += "(?<!/)"
     return re.compile((f"{pattern}/?" if lenient else pattern).encode(), re.DOTALL)
 
 
