@@ -131,6 +131,12 @@ def test_an_ordered_route_matches_in_any_case_of_any_alphabet(glob: str, path: b
     assert RoutePolicy([Route(glob, Mode.ORDERED)]).match(b"GET", path).mode is Mode.ORDERED
 
 
+def test_an_encoded_question_mark_after_a_prefix_leads_past_no_route() -> None:
+    """With `X-Script-Name: /x`, a service reads this as /like/a?b/up."""
+    policy = RoutePolicy([Route("/like/*/up", Mode.ORDERED, methods=("GET",))])
+    assert policy.match(b"GET", b"/%78/like/a%3Fb/up").mode is Mode.ORDERED
+
+
 def test_a_slash_at_the_end_does_not_turn_a_write_into_a_read() -> None:
     """For Express, /queries/ is /queries, and no query with an empty name."""
     policy = RoutePolicy([Route("/queries/*", Mode.READ, methods=("POST",))])

@@ -15,7 +15,7 @@ from outlive.errors import NetworkRefused
 from outlive.files.door import Door
 from outlive.files.http_door import HttpDoor
 from outlive.replica.relay import keep_alive
-from outlive.transport.listening import accept_last, close_soon, finish_accepting
+from outlive.transport.listening import finish_accepting, leave_address
 
 log = structlog.get_logger(room="files")
 
@@ -63,10 +63,7 @@ class FilesFront:
 
     def leave(self, address: str) -> None:
         """Take no more clients there; those who came live on."""
-        listeners = self._listeners.pop(address)
-        accept_last(listeners[0], self._admit)  # a queue is left to the others
-        for listener in listeners:
-            close_soon(listener)
+        leave_address(self._listeners.pop(address), self._admit)
 
     async def drain(self, seconds: float) -> None:
         """Take no more clients, and give those who wait for an answer so long to get it."""

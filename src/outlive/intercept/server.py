@@ -25,7 +25,7 @@ from outlive.protocols.fields import HttpLimits
 from outlive.protocols.problems import problem
 from outlive.protocols.requests import Request
 from outlive.protocols.responses import response_bytes
-from outlive.transport.listening import accept_last, close_soon
+from outlive.transport.listening import leave_address
 
 _BACKLOG = 1024
 _OVERLOADED = response_bytes(
@@ -122,10 +122,7 @@ class HttpServer:
 
     def leave(self, address: str) -> None:
         """Stop listening on a bound address without TLS. Whoever has connected by now is still served."""
-        listeners = self._listeners.pop(address)
-        accept_last(listeners[0], lambda: Connection(self, asyncio.get_running_loop()))  # a queue is left to the others
-        for listener in listeners:
-            close_soon(listener)
+        leave_address(self._listeners.pop(address), lambda: Connection(self, asyncio.get_running_loop()))
 
     async def drain(self, seconds: float) -> None:
         """Stop listening, end tunnels, let requests under way be answered, for at most `seconds`, and close."""

@@ -10,7 +10,9 @@ import asyncio
 import contextlib
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+
+from outlive import limits
 
 ACCEPT_TURNS = 5
 """Of the loop, until the protocol of a connection that it has accepted is told so."""
@@ -29,13 +31,20 @@ def close_soon(server: asyncio.Server) -> None:
         server.close()
 
 
-def accept_last(server: asyncio.Server, protocol: Callable[[], asyncio.Protocol]) -> None:
+def leave_address(servers: Sequence[asyncio.Server], protocol: Callable[[], asyncio.Protocol]) -> None:
+    """Close the servers of one address. The first is our own; who waits at a later one is left to other processes."""
+    _accept_last(servers[0], protocol)
+    for server in servers:
+        close_soon(server)
+
+
+def _accept_last(server: asyncio.Server, protocol: Callable[[], asyncio.Protocol]) -> None:
     """Take all who wait at a server without TLS, and refuse whoever comes later. No other process may accept there."""
     for listener in server.sockets:
         # Without descriptors, the rest is reset.
         with contextlib.suppress(OSError), socket.socket(fileno=os.dup(listener.fileno())) as own:
             with contextlib.suppress(BlockingIOError):
-                while True:
+                for _ in range(limits.WAITING_CLIENTS_MAX):  # or a flood would keep us here
                     _connecting.add(task := asyncio.create_task(_connect(own.accept()[0], protocol)))
                     task.add_done_callback(_connecting.discard)
             own.shutdown(socket.SHUT_RD)
