@@ -159,6 +159,11 @@ class Command(msgspec.Struct, frozen=True, array_like=True, gc=False):
     head: bytes
     body: bytes
 
+    @property
+    def is_note(self) -> bool:
+        """Whether it is for the replicas themselves. No service gets a note."""
+        return not self.method
+
 
 class Outcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The service's answer to one call.

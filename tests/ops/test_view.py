@@ -119,6 +119,14 @@ def test_what_an_operator_has_to_see_to() -> None:
     assert view.troubles([READY, stopped]) == view.troubles([READY, stopped, stopped]) == [view.NO_MAJORITY]
 
 
+def test_replicas_that_were_removed_past_the_supervisor_are_no_lost_majority() -> None:
+    gone = [DOWN | {"name": name, "state": "stopped", "refused_to_start": True} for name in ("r2", "r3")]
+    second, third = view.troubles([READY | {"members": ["r1"]}, *gone])
+    assert "`outlive members remove r2`" in second
+    assert "`outlive members remove r3`" in third
+    assert view.troubles([READY | {"members": ["r1", "r2"]}, *gone]) == [view.NO_MAJORITY]
+
+
 def test_checkpoints_that_fail_are_named() -> None:
     failing = READY | {"snapshots": {"why_failed": "404"}}
     assert view.doubts([failing]) == ["the last checkpoint failed at r1: 404"]

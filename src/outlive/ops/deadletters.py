@@ -146,7 +146,7 @@ class DeadLetters:
             return last
         command = self._applier.waiting(halting.blamed)
         notes = (note for note in self._rulings.unable.values() if note.index == halting.blamed)
-        if command is not None and command.method:  # else it is the word of an operator
+        if command is not None and not command.is_note:
             time_ms, head, body = command.time_ms, command.head, command.body
         else:
             time_ms, head, body = next(((0, note.request, note.body) for note in notes), (0, b"", b""))

@@ -198,6 +198,7 @@ class Sidecar:
             "log_begins": self.ordering.base.index,
             "consensus": config.consensus,
             "writable": self.ordering.writable,
+            "members": [f"r{member}" for member in self.ordering.membership.members],
             "unreached": self._unreached(),
             "progress": self._progress.line if self._way.work() else "",  # it may have ended since the last sample
             "storage": config.storage,

@@ -155,6 +155,24 @@ def _obstacle(row: Row, rows: Sequence[Row]) -> str:
     return f"the service ends soon after command {index}, which was answered{others}; {way_out}"
 
 
+def _stopped(rows: Sequence[Row]) -> list[str]:
+    """Say what to do about replicas that have stopped. Some may have been removed past the supervisor."""
+    members = {name for row in rows if row.get("state") == "ready" for name in row.get("members", ())}
+    stopped = [row for row in rows if row.get("state") == "stopped"]
+    removed = {row["name"] for row in stopped} - members if members else set()
+    if 2 * (len(stopped) - len(removed)) >= len(rows) - len(removed) > 0:
+        return [NO_MAJORITY]
+    lines = []
+    for row in stopped:
+        if (name := row["name"]) in removed:
+            lines.append(f"{name} is no longer a member: `outlive members remove {name}` takes it off this list")
+        elif row.get("lost_directory"):
+            lines.append(f"{name}'s directory is gone, and its log with it: `outlive members replace {name}`")
+        elif row.get("refused_to_start"):
+            lines.append(f"{name} refuses to start: `outlive logs {name}` says why, and what to do")
+    return lines
+
+
 def troubles(rows: Sequence[Row]) -> list[str]:
     """What an operator has to see to, each in a line."""
     refused = {row["writes_refused"]: None for row in rows if row.get("writes_refused")}
@@ -163,13 +181,7 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     for row in rows:
         if "starts" not in row:  # a supervisor knows better who is down
             lines += [f"{row['name']} does not reach {peer} at {at}" for peer, at in row.get("unreached", {}).items()]
-    if 2 * sum(row.get("state") == "stopped" for row in rows) >= len(rows) > 0:
-        lines.append(NO_MAJORITY)
-    else:
-        lost = (row["name"] for row in rows if row.get("lost_directory"))
-        lines += [f"{name}'s directory is gone, and its log with it: `outlive members replace {name}`" for name in lost]
-        refused_ones = (row["name"] for row in rows if row.get("refused_to_start") and not row.get("lost_directory"))
-        lines += [f"{name} refuses to start: `outlive logs {name}` says why, and what to do" for name in refused_ones]
+    lines += _stopped(rows)
     lines += [f"{row['name']}'s service does not come up: {row['why_not_up']}" for row in rows if row.get("why_not_up")]
     if {row["executes"] for row in rows if "executes" in row} == {False}:
         lines.append(NOBODY_EXECUTES)

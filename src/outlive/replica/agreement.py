@@ -220,9 +220,9 @@ class Agreement:
     def withhold(self, index: Index) -> None:
         """Take the next answer in place of `record`, and tell nobody. This copy counts as differing from there on."""
         self.executed = index
-        self.stop_counting()
+        self.mark_as_differing()
 
-    def stop_counting(self) -> None:
+    def mark_as_differing(self) -> None:
         """Have this copy count as differing from `executed` on: it is to be rebuilt."""
         self._differs_at = self._differs_at or self.executed
 

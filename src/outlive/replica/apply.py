@@ -341,7 +341,7 @@ class Applier:
         index, command = turn.index, turn.command
         if command is None:
             return EXECUTE
-        if not command.method:
+        if command.is_note:
             return self.majority.heed(index)
         verdict = self.sessions.judge(index, command)
         if verdict is not EXECUTE:

@@ -99,7 +99,7 @@ def kinds_of_writes(end: Snapshot, log: Sequence[Delivered]) -> list[Kind]:
     for entry in log:
         batch = entry.first_index - 1
         for index, command in enumerate(decode_batch(entry.batch) if entry.batch.size else (), entry.first_index):
-            if not command.method or index not in outcomes:
+            if command.is_note or index not in outcomes:
                 continue
             name = command.method + _AN_ID.sub(b"/*", _path(command))
             if outcomes[index].status < 400:

@@ -244,7 +244,7 @@ class Majority:
             self._marked_at = index
         self.wrong.set(index)
         if index <= self.agreement.executed:  # its answer is lost
-            self._begin_again(index, UNHEARD)
+            self._rebuild_if_sent(index, UNHEARD)
 
     def as_recorded(self, index: Index, outcome: Outcome) -> Outcome:
         """Return the outcome of a command. A success that broke off before keeps that, or no replay could agree."""
@@ -268,7 +268,7 @@ class Majority:
         self._hold_until_agreed(Answered(index, command, outcome))
         for retrial in self.rulings.retrials.values():
             retrial.take(index, command, answer)
-        if command.method:
+        if not command.is_note:
             self.loading.note_answer(index, answer)
         if outcome.status >= 500 and self.loading.may_explain(index, answer, in_doubt=self._is_in_doubt(index, answer)):
             self._withhold(index, outcome.status)
@@ -402,7 +402,7 @@ class Majority:
             self.on_rebuild(Trouble(index, FORGOTTEN if agreed == UNKNOWN else SET_ASIDE))
             return
         answered = self.answered(index)
-        command = None if answered is None or not answered.command.method else answered.command
+        command = None if answered is None or answered.command.is_note else answered.command
         parts = {} if answered is None or command is None else self.digest_of.parts(answered.outcome)
         trouble = Trouble(
             index,
@@ -477,11 +477,11 @@ class Majority:
 
     def _on_ruled(self, index: Index) -> None:
         answered, ruling = self.answered(index), self.rulings.of(index)
-        if answered is not None and answered.command.method and ruling is not None and ruling.blamed == index:
+        if answered is not None and not answered.command.is_note and ruling is not None and ruling.blamed == index:
             self.last_set_aside = letter(index, answered.command, ruling.cause, ruling.differing)
         if self.agreement.in_contract_state and self._may_have_executed(index):
             self.wrong.set(index)  # such a service keeps what it did under an earlier sidecar
-        self._begin_again(index, SET_ASIDE)
+        self._rebuild_if_sent(index, SET_ASIDE)
 
     def _may_have_executed(self, index: Index) -> bool:
         """Say whether this copy may have executed a command whose ruling is just being read, in any life.
@@ -498,9 +498,9 @@ class Majority:
         if first <= self.ahead.trimmed:
             log.warning("old answers are not compared anew", index=first, why="the log starts after them")
         self.on_drop_unproven(first, last)
-        self._begin_again(max(first, self.ahead.trimmed + 1), RETRIED)
+        self._rebuild_if_sent(max(first, self.ahead.trimmed + 1), RETRIED)
 
-    def _begin_again(self, index: Index, why: str) -> None:
+    def _rebuild_if_sent(self, index: Index, why: str) -> None:
         """Have this copy rebuilt, if it may have executed the command at `index`."""
         if self.last_sent() >= index:
             # Say that 7 is set aside and 9 executed. The copy counts as differing from 9 on, yet 8 does not leave:
@@ -508,7 +508,7 @@ class Majority:
             # After an operator's drop, `may_answer` holds 8 back.
             # If 7 is still at the service, 6 counts as differing though it is innocent: its answer only waits longer.
             # If `executed` is 0 this does nothing, and need not: `record` refuses an answer to what is set aside.
-            self.agreement.stop_counting()
+            self.agreement.mark_as_differing()
             self.on_rebuild(Trouble(index, why))
 
 

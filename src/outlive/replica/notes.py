@@ -110,7 +110,7 @@ def note_command(note: Note, request_id: bytes, stamp: Index, time_ms: int) -> C
 
 def note_of(command: Command) -> Note | None:
     """Return what a command tells the replicas; None if it is a client's."""
-    return None if command.method else _decoder.decode(command.body)
+    return _decoder.decode(command.body) if command.is_note else None
 
 
 class Electorate(NamedTuple):

@@ -62,7 +62,7 @@ class Retrial:
         if not (self._is_whole and self.first <= index < self.at):
             return
         agreed = self._agreed[len(self._answers) : len(self._answers) + DIGEST_BYTES]
-        is_request = bool(command.method)  # the note that ends an earlier retrial has an answer, too
+        is_request = not command.is_note  # the note that ends an earlier retrial has an answer, too
         if self.changed is None and is_request and agreed not in (b"", answer):
             self.changed = Changed(command, differing_part(answer, agreed, ()))
         self._is_whole = answer != UNKNOWN

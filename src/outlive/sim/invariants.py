@@ -168,7 +168,7 @@ class Invariants:
         except Broken as error:
             raise Violation("batches are whole", f"slot {slot}: {error}") from error
         for command in commands:
-            known = not command.method or number_of(command) in self._submitted  # else it is a note among replicas
+            known = command.is_note or number_of(command) in self._submitted
             require(known, "nothing is invented", "slot", slot, command)
 
     # --- members -----------------------------------------------------------------------------------------------------
