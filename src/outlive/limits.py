@@ -250,7 +250,7 @@ CHECKPOINT_SETTLE_SECONDS = 0.2
 """A checkpoint counts only so long after its capture: a service that ended meanwhile is found out by then."""
 
 SERVICE_CONNECT_SECONDS_MAX = 5.0
-"""A connection to the service, which is next door, is up within this time or counts as refused."""
+"""Time for one attempt to connect to the service, which is next door."""
 
 SERVICE_START_SECONDS_MAX = 30.0
 """Default: a service that is not ready within this time of its start is restarted."""

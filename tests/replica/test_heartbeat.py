@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
 import pytest
-from tests.replica.parts import Request, TinyService, free_address, hang, http, until
+from tests.replica.parts import Request, TinyService, free_address, hang, http, raw, until
 
 from outlive import limits
 from outlive.addresses import split_address
@@ -68,7 +68,12 @@ async def test_a_stopped_server_still_listens_and_gives_no_sign(name: str, tmp_p
         os.killpg(process.pid, signal.SIGSTOP)
         assert await listens("127.0.0.1", port)
         assert await missing_sign("127.0.0.1", port, "") == "it does nothing with a new connection"
-        assert await missing_sign("127.0.0.1", port, "/") == "GET / is answered with nothing"
+        assert await missing_sign("127.0.0.1", port, "/") == "GET / gets no answer within 1 s"
+
+
+async def test_early_hints_are_not_the_answer(service: TinyService) -> None:
+    service.answer = raw(b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n" + http(b""))
+    assert await missing_sign(*split_address(service.address), "/") == ""
 
 
 def never() -> float:

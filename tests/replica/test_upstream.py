@@ -121,6 +121,7 @@ async def test_a_service_that_takes_no_connection_counts_as_refused(
     connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "SERVICE_CONNECT_SECONDS_MAX", 0.05)
+    monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 0.05)
     with socket.create_server(("127.0.0.1", 0), backlog=0) as deaf:
         queue = [socket.socket() for _ in range(4)]
         for waiting in queue:

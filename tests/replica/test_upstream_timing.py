@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 
 import pytest
 from tests.replica.alone import Copy
-from tests.replica.parts import Held, Request, TinyService, hang, until
+from tests.replica.parts import Held, Request, TinyService, hang, http, until
 from tests.replica.test_upstream import GET, Connect, ask
 
 from outlive import limits
+from outlive.types import Outcome
 
 
 async def test_a_call_that_begins_after_a_stall_gets_no_time_for_it(
@@ -73,3 +75,16 @@ async def test_a_command_that_waited_behind_a_read_that_is_over_is_not_set_aside
     await copy.ready(1)
     assert copy.tiny.bodies() == [b"1"]
     await copy.close()
+
+
+async def test_a_call_waits_for_room_in_the_listen_queue(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "SERVICE_CONNECT_SECONDS_MAX", 0.05)
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as busy, socket.create_connection(busy.getsockname()):
+        one = connect(f"127.0.0.1:{busy.getsockname()[1]}")
+        asked = asyncio.create_task(ask(one))
+        await until(lambda: one.waiting_seconds > 0.3)
+        busy.accept()[0].close()
+        await until(lambda: one.busy)
+        with busy.accept()[0] as served:
+            served.sendall(http(b"late"))
+            assert isinstance(await asked, Outcome)

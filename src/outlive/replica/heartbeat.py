@@ -32,6 +32,7 @@ ASK_SECONDS = 0.2
 """Pause between questions whether it is ready, each of which may stand in its log."""
 EARLY_TRIES = 3
 """So often a new service is asked for its first sign though none is due. Else a busy one would never be missed."""
+NO_ANSWER = f"gets no answer within {limits.SERVICE_SIGN_SECONDS_MAX:g} s"
 _BAD_REQUEST = "GET /.well-known/outlive/alive ?"
 _BAD_LENGTH = "Content-Length: none\r\n"
 
@@ -68,7 +69,9 @@ async def missing_sign(host: str, port: int, ready: str) -> str:
         if not ready:
             return "" if await _hangs_up(reader, writer) else "it does nothing with a new connection"
         status = await _status(reader, writer, join_address(host, port), f"GET {ready}")
-        return "" if status.startswith("2") else f"GET {ready} is answered with {status or 'nothing'}"
+        if not status:
+            return f"GET {ready} {NO_ANSWER}"
+        return "" if status.startswith("2") else f"GET {ready} is answered with {status}"
     finally:
         await cut(writer)
 
@@ -96,12 +99,16 @@ async def _hangs_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) 
 async def _status(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, address: str, request: str, fields: str = ""
 ) -> str:
-    """Return the status of the answer to a request, as in "GET /"; empty if none comes in time."""
+    """Return the final status of the answer to a request, as in "GET /"; empty if none comes in time."""
     line = b""
     with contextlib.suppress(TimeoutError, ConnectionError, ValueError):  # the last for a line without an end
         async with asyncio.timeout(limits.SERVICE_SIGN_SECONDS_MAX):
             writer.write(f"{request} HTTP/1.1\r\nHost: {address}\r\n{fields}Connection: close\r\n\r\n".encode())
             line = await reader.readline()
+            while line[9:10] == b"1":  # as of 103 Early Hints
+                while (await reader.readline()).strip():
+                    continue
+                line = await reader.readline()
             while await reader.read(PIECE_BYTES):
                 continue  # a service that can't send all of its answer might complain in its log
     return line[9:12].decode("latin-1") if line.startswith(b"HTTP/1.") else ""

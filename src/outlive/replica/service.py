@@ -26,7 +26,7 @@ import structlog
 from outlive import limits
 from outlive.addresses import join_address, split_address
 from outlive.errors import Misuse, NetworkRefused
-from outlive.replica.heartbeat import ASK_SECONDS, LOOK_SECONDS, lack, listens
+from outlive.replica.heartbeat import ASK_SECONDS, LOOK_SECONDS, NO_ANSWER, lack, listens
 from outlive.replica.listeners import (
     LATE_WORKER_SECONDS,
     UNSEEN,
@@ -50,6 +50,7 @@ ONE_WORKER = "if its state is in memory, run just one: each has its own, so writ
 UNWATCHED = "a process that may be a worker came after the service was up, and is not watched"
 START_WORKER = "if it holds state in memory, give --ready a path that only the worker answers"
 TELL_PORT = "have it read HOST and PORT, or give it {port} in its command"
+QUICK_PATH = "give --ready a quicker path; if the service is still loading, raise start_seconds"
 STRANGER = "somebody else listens on its port"
 CLOSED = "it has closed its port again"
 SHARED_PORT = "somebody else listens on a port of the service, and may have got some of its requests"
@@ -463,4 +464,5 @@ class ChildService:
             return lacking, "its last lines may say why"
         if lacking == STRANGER:
             return lacking, "end that process; the service has to listen itself, not one that it starts elsewhere"
-        return f"{lacking}, {self._start_seconds:g} s after its start", "see what it waits for, or raise start_seconds"
+        hint = QUICK_PATH if lacking.endswith(NO_ANSWER) else "see what it waits for, or raise start_seconds"
+        return f"{lacking}, {self._start_seconds:g} s after its start", hint

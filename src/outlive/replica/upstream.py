@@ -48,7 +48,7 @@ _UVICORN_REFUSAL = b"\r\n\r\nInvalid HTTP request received."
 class Fate(enum.Enum):
     """What is known of a call that got no proper answer."""
 
-    NOT_SENT = "nothing was sent: the service does not listen or has ended, or the call was given up before"
+    NOT_SENT = "nothing was sent: the service takes no connection or has ended, or the call was given up before"
     LOST = "the connection ended before an answer began that is surely this call's"
     UNANSWERED = "the same, of a connection that was opened for this call: it was not closed for being idle"
     BROKEN = "the connection ended in the middle of the answer"
@@ -90,14 +90,22 @@ def _left_in(transport: asyncio.Transport) -> bytes:
     return b"".join(pieces)
 
 
-async def connect(address: tuple[str, int], factory: Callable[[], P]) -> P | CallFailed:
-    """Return a new connection to the service, or how that failed: nothing was sent."""
+async def connect(
+    address: tuple[str, int], factory: Callable[[], P], may_wait: Callable[[], bool] = lambda: False
+) -> P | CallFailed:
+    """Return a new connection to the service, or how that failed: nothing was sent.
+
+    The listen queue of a busy service may be full. It is tried again as long as the caller `may_wait`.
+    """
     loop = asyncio.get_running_loop()
     while True:
         try:
             async with asyncio.timeout(limits.SERVICE_CONNECT_SECONDS_MAX):
                 return (await loop.create_connection(factory, *address))[1]
-        except OSError as error:  # TimeoutError is one of them
+        except TimeoutError:
+            if not may_wait():
+                return CallFailed(Fate.NOT_SENT, "the service accepts no connection: it is busy, or hangs")
+        except OSError as error:
             if error.errno not in (errno.EMFILE, errno.ENFILE):
                 return CallFailed(Fate.NOT_SENT, f"cannot connect to the service: {error.strerror or error!r}")
         await asyncio.sleep(limits.SWEEP_SECONDS)  # our own lack of descriptors says nothing about the service
@@ -378,7 +386,8 @@ class Upstream:
         """Connections that had room for a call when last used, and may have closed since. The last is used next."""
         self._full: dict[Connection, None] = {}
         """Those without, in the order in which they came to be so."""
-        self._connecting: set[asyncio.Task[None]] = set()
+        self._connecting: dict[asyncio.Task[None], float] = {}
+        """With the time at which each began."""
         self.heard_at = float("-inf")
         """When the service last answered."""
         self._slow_at = float("-inf")
@@ -405,9 +414,10 @@ class Upstream:
 
     @property
     def waiting_seconds(self) -> float:
-        """How long the oldest call has waited for an answer, or for the one before it; 0 if there is none."""
+        """How long the oldest call has waited for a connection, an answer, or the one before it; 0 if there is none."""
         now = self._loop.time()
-        return max((now - each.moved_at for each in (*self._full, *self._with_room) if each.busy), default=0.0)
+        sent = (each.moved_at for each in (*self._full, *self._with_room) if each.busy)
+        return now - min((*sent, *self._connecting.values()), default=now)
 
     @property
     def busy(self) -> bool:
@@ -459,14 +469,17 @@ class Upstream:
         asleep, self._swept_at = now - self._swept_at - limits.SERVICE_WATCH_SECONDS, now
         if asleep > limits.STALL_SECONDS_MAX:
             self._woke_at = now
-        seconds_max = self._seconds_max or limits.SERVICE_CALL_SECONDS_MAX
-        seconds_max *= limits.ANSWERED_CALL_FACTOR if self.patient() else 1
+        seconds_max = self._seconds_allowed()
         for connection in (*self._full, *self._with_room):
             if asleep > limits.STALL_SECONDS_MAX and connection.busy:  # an idle one may be about to be closed
                 connection.moved_at = min(now, connection.moved_at + asleep)  # the service stood still, too
             connection.expire(now, seconds_max, self._events_seconds_max)
         if self.waiting_seconds > limits.SERVICE_WATCH_SECONDS:
             self._slow_at = now
+
+    def _seconds_allowed(self) -> float:
+        factor = limits.ANSWERED_CALL_FACTOR if self.patient() else 1
+        return factor * (self._seconds_max or limits.SERVICE_CALL_SECONDS_MAX)
 
     def _start(self, waiting: _Waiting) -> None:
         if self.single_use:
@@ -481,8 +494,8 @@ class Upstream:
                 self._full[self._with_room.pop()] = None
         if len(self._full) + len(self._connecting) < self._connections_max:
             task = self._loop.create_task(self._connect(waiting, self._resets))
-            self._connecting.add(task)
-            task.add_done_callback(self._connecting.discard)
+            self._connecting[task] = self._loop.time()
+            task.add_done_callback(lambda ended: self._connecting.pop(ended, None))
         elif len(self._queue) < limits.IN_FLIGHT_MAX:
             self._queue.append(waiting)
         else:
@@ -497,10 +510,15 @@ class Upstream:
             lets_finish=self.lets_finish,
             is_proxied=self.is_proxied(),
         )
-        connection = await connect(self._address, new)
         task = asyncio.current_task()
         assert task is not None
-        self._connecting.discard(task)
+
+        def may_wait() -> bool:
+            in_time = self._loop.time() - self._connecting[task] < self._seconds_allowed()
+            return in_time and resets == self._resets and waiting.wanted()
+
+        connection = await connect(self._address, new, may_wait)
+        del self._connecting[task]
         if resets != self._resets:
             if isinstance(connection, Connection):
                 connection.abort()
