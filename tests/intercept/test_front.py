@@ -228,6 +228,8 @@ async def test_a_post_that_is_routed_as_a_read_hides_no_write(door: Door) -> Non
         (b"POST /search/apple", b"X-Script-Name: /app", 200),
         (b"GET /x/go/a", b"SCRIPT_NAME: /x\xa0", 400),
         (b"GET /x/go/a", b"X-Script-Name: /y, /x", 400),
+        (b"POST /socket", b"X-HTTP-Method-Override: DELETE,", 400),
+        (b"POST /socket", b"X-HTTP-Method-Override: PUT", 200),
         (b"GET /x/page", b"SCRIPT_NAME: /x", 200),
         (b"POST /x/notes", b"SCRIPT_NAME: /x", 200),
     ],
@@ -235,6 +237,7 @@ async def test_a_post_that_is_routed_as_a_read_hides_no_write(door: Door) -> Non
 async def test_no_field_leads_past_a_route(line: bytes, field: bytes, status: int) -> None:
     routes = [Route("/go/*", Mode.ORDERED, methods=("GET",)), Route("/search/*", Mode.READ)]
     routes.append(Route("/like/*/up", Mode.ORDERED, methods=("GET",)))
+    routes += [Route("/socket", Mode.ORDERED, methods=("DELETE",)), Route("/socket", Mode.PASS)]
     door = await open_door(RoutePolicy(routes), private=("/state",))
     try:
         assert (await ask(door, line, field)).status == status
@@ -398,6 +401,14 @@ async def test_options_may_go_only_so_far(door: Door) -> None:
         b"/state%FF",
         b"/st%C3ate",
         b"/state.json",
+        b"/state.a-b",
+        b"/state.%C3%A9",
+        b"/state.json//",
+        b"/state/x",
+        b"/state.php/x",
+        b"/%2573tate",
+        b"/%20state",
+        b"/state%C2%A0",
         b"/\\state",
         b"/state;x",
         b"/a;x/..;y/state;z=1",
@@ -434,6 +445,9 @@ async def test_private_paths_are_reached_by_no_disguise(target: bytes) -> None:
         ("/lamps", b"/restore", 403),
         ("/restore", b"/restore", 200),
         ("/lamps", b"/api", 200),
+        ("/lamps", b"/lamps/1/restore", 200),
+        ("/lamps", b"/real-estate;x", 200),
+        ("/state/*", b"/state/lamp", 200),
         ("/lamps", b"/", 200),
     ],
 )

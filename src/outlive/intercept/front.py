@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import functools
 import itertools
-import posixpath
 import re
 from collections.abc import Callable
 from typing import Protocol
@@ -23,7 +22,8 @@ import msgspec
 
 from outlive import limits
 from outlive.intercept.connection import Respond
-from outlive.intercept.policy import Mode, Route, RoutePolicy, fold_case, only_utf8
+from outlive.intercept.policy import Mode, Route, RoutePolicy
+from outlive.intercept.private import PrivatePath
 from outlive.protocols.canonical import canonical_call
 from outlive.protocols.fields import METHOD_OVERRIDES, PREFIX_FIELDS, SAFE_METHODS
 from outlive.protocols.keys import MEANT, fingerprint_of, is_key, scoped_key
@@ -49,13 +49,6 @@ _REQUEST_LINE = re.compile(rb"[^!-~]*+(?:GET[^!-~]|[^\n]*HTTP/[0-9._+-]++[^\n!-~
 _NO_HEAD = problem(405, "method_not_allowed", "HEAD is not taken where GET changes something", "Send GET.")
 _ORDERED_HEAD = Outcome(405, b"Allow: GET\r\n" + _NO_HEAD.head, _NO_HEAD.body)
 """Its answer ends with the head, while the handler may go on. That would be cut off elsewhere at each copy."""
-_PRIVATE = problem(403, "private_path", "This path is not for clients", "It serves the replication alone.")
-_PREFIXED = problem(
-    403,
-    "private_path",
-    "This path ends like one that is not for clients",
-    "If it is another one, the operator can open it by a route that names it.",
-)
 
 
 class Desk(Protocol):
@@ -112,7 +105,7 @@ class Front:
         """Fields of every answer."""
         if options.durability:
             self._ours += b"Outlive-Durability: %b\r\n" % options.durability
-        self._private = frozenset().union(*(_readings(path.encode()) for path in options.private))
+        self._private = [PrivatePath(path) for path in dict.fromkeys(options.private)]
         self._key_scope = [name.lower().encode() for name in options.key_scope]
         self._request_seconds = options.request_seconds
         self._clock = clock
@@ -138,8 +131,10 @@ class Front:
         """Say whether a service that heeds such fields may execute as a write what one copy alone would get."""
         if _REROUTING.isdisjoint(request.values):
             return False
-        methods = {request.method, *(value.upper() for _, name, value in request.fields if name in METHOD_OVERRIDES)}
-        readings = itertools.product(methods, _targets(request))
+        named = {value.upper() for _, name, value in request.fields if name in METHOD_OVERRIDES}
+        if not all(map(bytes.isalpha, named)):  # services differ in which method they find in a list, or in quotes
+            return True
+        readings = itertools.product({request.method, *named}, _targets(request))
         return any(self._policy.match(method, target).mode is Mode.ORDERED for method, target in readings)
 
     def _submit(self, request: Request, respond: Respond) -> None:
@@ -193,29 +188,8 @@ class Front:
         return None
 
     def _refuse_private(self, request: Request, route: Route) -> Outcome | None:
-        """Refuse a request in which some service may read a private path.
-
-        It may answer with and without a prefix that we don't know, as FastAPI does with its `root_path`. So a path that
-        differs from a private one only by a prefix is refused too, unless its route names what they have in common.
-        """
-        targets = _targets(request)
-        readings = {path for target in targets for path in _readings(target)}
-        if not self._private.isdisjoint(readings) or any(map(self._hides_private_name, targets)):
-            return _PRIVATE
-        for private, path in itertools.product(self._private, readings):
-            common = private if path.endswith(private) else path if private.endswith(path) else b""
-            if common and common not in fold_case(route.path.encode()):
-                return _PREFIXED
-        return None
-
-    def _hides_private_name(self, target: bytes) -> bool:
-        """Services differ in what a ".." takes back, and in where the host ends after a leading "//".
-
-        So with one of those, the last name of a private path is enough.
-        """
-        names = _SEPARATORS.split(fold_case(unquote_to_bytes(target.partition(b"?")[0])))
-        unclear = b".." in names or names[:2] == [b"", b""]
-        return unclear and any(posixpath.basename(path) in names for path in self._private)
+        refusals = (path.refusal(target, route) for target in sorted(_targets(request)) for path in self._private)
+        return next(filter(None, refusals), None)
 
     def _answer_reserved(self, request: Request) -> Outcome:
         if request.method not in (b"GET", b"HEAD"):
@@ -291,22 +265,6 @@ def _refuse(request: Request, route: Route) -> Outcome | None:
     if b"outlive-index" in values and not _INDEX.fullmatch(request.get(b"outlive-index") or b""):
         return _bad_field("Outlive-Index is one decimal number, as an earlier answer gave it.")
     return None
-
-
-def _readings(target: bytes) -> set[bytes]:
-    """Return the paths that a lenient service may read in a target, so that none is reached by a disguise."""
-    path = only_utf8(unquote_to_bytes(_PARAMETERS.sub(b"", target.partition(b"?")[0])))
-    plain = [_PARAMETERS.sub(b"", each).replace(b"\\", b"/") for each in (path, path.partition(b"?")[0])]
-    # A pattern's "$" matches before a newline, and Rails takes what follows a dot for a format.
-    plain += [cut for each in plain for cut in (_UNSEEN.sub(b"", each), _ENDING.sub(b"", each))]
-    return {posixpath.normpath(b"/" + fold_case(each).lstrip(b"/")) for each in plain}
-
-
-_SEPARATORS = re.compile(rb"[/\\;?#\x00-\x20]")
-_UNSEEN = re.compile(rb"[\x00-\x20\x7f]")
-_ENDING = re.compile(rb"[#\x00].*|\.\w+/?$", re.DOTALL)
-_PARAMETERS = re.compile(rb";[^/]*")
-"""Of a segment (RFC 3986 §3.3)."""
 
 
 def _bad_field(hint: str) -> Outcome:

@@ -6,9 +6,9 @@ stands for anything within a segment, `**` for anything at all. GET in a route c
 the same handler.
 
 Where routes are set, a path that could be understood in two ways (dot segments, doubled or encoded slashes,
-backslashes, path parameters, an encoded ? or #, a space at its end, broken escapes, bytes that are not UTF-8) matches
-none. It is ordered if any path with its method may be, so that no write gets by. Else it reads: an ordered read that
-answers by chance would stop all writes.
+backslashes, path parameters, an encoded ?, # or %, a space at either end of a segment, broken escapes, bytes that are
+not UTF-8) matches none. It is ordered if any path with its method may be, so that no write gets by. Else it reads: an
+ordered read that answers by chance would stop all writes.
 So that no write gets by, an ordered route also matches whatever the case, with or without a slash at the end: Express
 takes those for the same. Any other route has to match without decoding too: for Express, /%73earch is not /search.
 """
@@ -25,7 +25,8 @@ import msgspec
 from outlive.errors import Misuse
 from outlive.protocols.fields import SAFE_METHODS
 
-_TWOFOLD = re.compile(rb"//|/\.\.?(?:/|\Z)| \Z|[\\;?#\x00-\x1f\x7f]|%(?:2[Ff]|5[Cc])|%(?![0-9A-Fa-f]{2})")
+_AMBIGUOUS = re.compile(r"//|/\.\.?(?:/|\Z)|/\s|\s(?:/|\Z)|[\\;?#%\x00-\x1f\x7f\ufffd]")
+"""In a decoded path. The last character stands for bytes that are not UTF-8."""
 _NEEDED_ESCAPE = re.compile(rb"%(?:20|[89A-Fa-f][0-9A-Fa-f])")
 _FOREIGN = re.compile(r"\{.*?\}|<.*?>|(?<=/):\w+|\?|%[0-9A-Fa-f]{2}")
 """As frameworks and URLs write paths. Such a route would match no request, and nobody would notice."""
@@ -71,12 +72,12 @@ class RoutePolicy:
         if not self._routes:
             return default
         path = target.partition(b"?")[0]
-        decoded = unquote_to_bytes(path)
-        if _TWOFOLD.search(path) or _TWOFOLD.search(decoded) or only_utf8(decoded) != decoded:
+        if is_ambiguous(path):
             possible = (route for _, methods, route in self._routes if not methods or method in methods)
             ordered = [route for route in possible if route.mode is Mode.ORDERED]
             keyed = any(route.key_required for route in ordered)
             return Route("**", Mode.ORDERED, key_required=keyed) if ordered else default
+        decoded = unquote_to_bytes(path)
         folded = fold_case(decoded)
         for pattern, methods, route in self._routes:
             lenient = route.mode is Mode.ORDERED
@@ -86,9 +87,9 @@ class RoutePolicy:
         return default
 
 
-def only_utf8(path: bytes) -> bytes:
-    """Return a decoded path without the bytes that are not UTF-8. Bottle drops them before it routes."""
-    return path if path.isascii() else path.decode(errors="ignore").encode()
+def is_ambiguous(path: bytes) -> bool:
+    """Say whether routers may differ in how they read a path, as it was sent."""
+    return b"%2f" in path.lower() or _AMBIGUOUS.search(unquote_to_bytes(path).decode(errors="replace")) is not None
 
 
 def fold_case(path: bytes) -> bytes:
