@@ -81,6 +81,7 @@ async def test_a_call_waits_for_room_in_the_listen_queue(connect: Connect, monke
     monkeypatch.setattr(limits, "SERVICE_CONNECT_SECONDS_MAX", 0.05)
     with socket.create_server(("127.0.0.1", 0), backlog=0) as busy, socket.create_connection(busy.getsockname()):
         one = connect(f"127.0.0.1:{busy.getsockname()[1]}")
+        one.call(GET, b"GET", lambda answer: None, wanted=lambda: False)
         asked = asyncio.create_task(ask(one))
         await until(lambda: one.waiting_seconds > 0.3)
         busy.accept()[0].close()

@@ -2,7 +2,7 @@
 
 Every router reads a path in its own way, and a list of those ways is never complete. So we don't imitate them:
 
-    an ambiguous path   is refused if the private path's last name is anywhere in it
+    an ambiguous path   is refused if any of its names is the private path's last one
     any other path      is compared name by name, without case and without endings such as `.json`
 
 A service may also answer under a prefix that we don't know (FastAPI's `root_path`), or at all paths below the private
@@ -11,10 +11,11 @@ one (Express's `app.use`). Such a path may well mean something else, so a route 
 
 from __future__ import annotations
 
+import posixpath
 import re
 from urllib.parse import unquote_to_bytes
 
-from outlive.intercept.policy import Route, fold_case, is_ambiguous
+from outlive.intercept.policy import Route, fold_case, is_ambiguous, loose_readings
 from outlive.protocols.problems import problem
 from outlive.types import Outcome
 
@@ -26,32 +27,28 @@ _SIMILAR = problem(
     "If it is another one, the operator can open it by a route that names it.",
 )
 _ENDING = re.compile(rb"(?<!/)\.[^/]*")
-_UNSEEN = re.compile(rb"[\x00-\x20\x7f]")
+_PARAMETERS = re.compile(r";[^/?]*|\?.*")
 
 
 class PrivatePath:
     """One such path."""
 
     def __init__(self, target: str) -> None:
-        self._names = _names(target.encode().partition(b"?")[0])
-        last = self._names[:-1].rpartition(b"/")[2]
-        self._last_name = re.compile(rb"(?<![\w-])%b(?![\w-])" % re.escape(last))
+        path = "/" + _PARAMETERS.sub("", target).lstrip("/")
+        self._names = _names(posixpath.normpath(path).encode())
+        last = posixpath.basename(self._names[:-1]).decode()
+        self._last_name = re.compile(rf"[/\\]\s*+{re.escape(last)}(?! *[\w-])")
 
     def refusal(self, target: bytes, route: Route) -> Outcome | None:
         """Return the answer to a request that may lead here, or None."""
         path = target.partition(b"?")[0]
         if is_ambiguous(path):
-            return _PRIVATE if self._is_named_in(path) else None
+            return _PRIVATE if any(map(self._last_name.search, loose_readings(path))) else None
         names, private = _names(path), self._names
         if names == private:
             return _PRIVATE
         common = private if private in names else names if private.endswith(names) else b"/"
         return None if common[:-1] in _names(route.path.encode()) else _SIMILAR
-
-    def _is_named_in(self, path: bytes) -> bool:
-        """A proxy of the service may decode once more. Some parsers drop control characters, and some stop there."""
-        decoded = fold_case(unquote_to_bytes(unquote_to_bytes(path)))
-        return bool(self._last_name.search(decoded) or self._last_name.search(_UNSEEN.sub(b"", decoded)))
 
 
 def _names(path: bytes) -> bytes:

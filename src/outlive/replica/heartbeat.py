@@ -69,9 +69,9 @@ async def missing_sign(host: str, port: int, ready: str) -> str:
         if not ready:
             return "" if await _hangs_up(reader, writer) else "it does nothing with a new connection"
         status = await _status(reader, writer, join_address(host, port), f"GET {ready}")
-        if not status:
+        if not (status or reader.at_eof() or reader.exception()):
             return f"GET {ready} {NO_ANSWER}"
-        return "" if status.startswith("2") else f"GET {ready} is answered with {status}"
+        return "" if status.startswith("2") else f"GET {ready} is answered with {status or 'nothing'}"
     finally:
         await cut(writer)
 

@@ -524,6 +524,9 @@ class Upstream:
                 connection.abort()
             self._start_queued()
             waiting.done(CallFailed(Fate.NOT_SENT, RESTARTING))
+        elif isinstance(connection, CallFailed) and not waiting.wanted():  # those behind it may have time left
+            self._start_queued()
+            waiting.done(connection)
         elif isinstance(connection, CallFailed):
             refused, self._queue = [waiting, *self._queue], deque()
             for call in refused:
