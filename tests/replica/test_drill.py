@@ -243,7 +243,7 @@ async def test_the_next_comes_some_checkpoints_later_and_the_log_waits_for_it(al
 
 
 @pytest.mark.parametrize("report", [DrillReport("failed", "PUT /snapshot is answered with 413"), PARTED])
-async def test_a_drill_that_ends_badly_is_told_once_and_keeps_the_log(alone: Cluster, report: DrillReport) -> None:
+async def test_a_drill_that_ends_badly_is_told_and_keeps_the_log(alone: Cluster, report: DrillReport) -> None:
     (one,) = alone.members
     one.report = report
     with capture_logs() as logs:
@@ -251,7 +251,8 @@ async def test_a_drill_that_ends_badly_is_told_once_and_keeps_the_log(alone: Clu
         await until(lambda: one.seen)
         await alone.goes_on(limits.DRILL_CHECKPOINTS * DISTANCE)
         await until(lambda: len(one.seen) == 2)
-    (told,) = [line for line in logs if line["log_level"] == "error"]
+    told, *again = [line for line in logs if line["log_level"] == "error"]
+    assert len(again) == (report is PARTED), "each parting stops writes anew"
     assert told["event"].endswith("the log is kept")
     assert told["why"] == (report.why or "/notes/3, row 1; the likely cause: random ids")
     assert (one.drill.statistics().result, alone.begins()) == (report.result, [0])

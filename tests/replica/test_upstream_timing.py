@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
 import time
 
 import pytest
 from tests.replica.alone import Copy
 from tests.replica.parts import Held, Request, TinyService, hang, http, until
-from tests.replica.test_upstream import GET, Connect, ask
+from tests.replica.test_upstream import GET, POST, Connect, ask
 
 from outlive import limits
 from outlive.types import Outcome
@@ -89,3 +90,26 @@ async def test_a_call_waits_for_room_in_the_listen_queue(connect: Connect, monke
         with busy.accept()[0] as served:
             served.sendall(http(b"late"))
             assert isinstance(await asked, Outcome)
+
+
+async def test_steady_reads_keep_no_write_from_a_service_that_serves_one_connection_at_a_time(
+    connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SERVICE_WATCH_SECONDS", 0.02)
+    turn = asyncio.Lock()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        async with turn:
+            with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+                while await reader.read(1024):
+                    writer.write(http(b""))
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server, asyncio.timeout(10):
+        lane, pool = (connect(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") for _ in range(2))
+        pool.gives_way_to = lane
+        await ask(pool)
+        write = asyncio.create_task(ask(lane, POST))
+        while not write.done():
+            assert isinstance(await ask(pool), Outcome)
+        assert isinstance(write.result(), Outcome)
+        await until(lambda: not turn.locked())

@@ -288,7 +288,7 @@ class Drill:
         if report.result == "passed":
             self._store.prove(start.slot, start.hash)
             log.info("restore drill passed", **facts)
-        elif before != report.result:
+        elif before != report.result or parted is not None:  # each parting stops writes anew
             hint = FULL_DISK_HINT if os.strerror(errno.ENOSPC) in report.why else _HINTS[report.result]
             log.error(_TOLD[report.result], **facts, hint=hint)
         if parted is not None:

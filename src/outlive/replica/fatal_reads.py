@@ -23,7 +23,7 @@ log = structlog.get_logger(room="replica")
 SOON_SECONDS = 60.0
 SUSPECTS_MAX = 8 * limits.SAMPLES_MAX
 HELD_BACK = "the service keeps failing soon after these sample reads, so snapshots are no longer checked with them"
-HINT = "see whether one of them ends or hangs it; each is used again once a client sends it"
+HINT = "one of them may be the cause, or a write: see `outlive status`; each is used again once a client sends it"
 
 
 class FatalReads:
@@ -62,7 +62,7 @@ class FatalReads:
             fatal = {line for line in lately if self._failures.get(line, 0) >= limits.DEATHS_MAX}
             self._held_back = (self._held_back | fatal) & self._failures.keys()
         if fatal:
-            log.error(HELD_BACK, reads=", ".join(sorted({*map(request_line, fatal)})), hint=HINT)
+            log.warning(HELD_BACK, reads=", ".join(sorted({*map(request_line, fatal)})), hint=HINT)
 
     def _clear_outlived(self) -> None:
         for line in [line for line, at in self._sent_at.items() if self._clock() - at > SOON_SECONDS]:

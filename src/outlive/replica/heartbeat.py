@@ -8,6 +8,7 @@ Any other service is told on a new connection that nothing more will come, and c
 request, so it changes nothing and stands in no access log. A service that never closes it (one on hypercorn) can't be
 judged like that, and is not suspected. Nor is any while it has a write, a passed call or a checkpoint, since some serve
 one connection at a time; unless it was silent before that. A write that waits shows a hang by itself: see `recovery`.
+`wiring.Copy._sign_is_due` has all conditions.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ Five parts keep count of cycles that come to nothing:
     `Rebuilds`      differences in a row, and the time that a service gets to load
     `Inquest`       ends soon after the same commands
     `Restorer`      starts from one snapshot; it begins anew wherever `_reset_restore_counts` is called
-    the service     the pause before its next start; not longer for what a request is to blame for
+    the service     the pause before its next start; it does not grow after `_blame_request`
 
 Readiness also ends while the copy lags too far behind, so that clients are not made to wait for it; the cluster does
 not wait. A copy that differs is `lagging`, too, while it tries later commands before its rebuild.
@@ -49,6 +49,7 @@ from outlive.types import Index, Slot
 log = structlog.get_logger(room="replica")
 
 State = Literal["starting", "replaying", "ready", "lagging", "down"]
+OTHER_START = "a snapshot leads further, or the one that it started from was put aside"
 HANG_HINT = "if that lasts, mend what the service waits for, or give it a timeout and run it with --keep-log"
 HINT_AFTER_503 = "that was with 503, so it is left out if this goes on"
 READS_HINT = 'a read may have held the service up: look for "a read got no answer" in the log'
@@ -204,7 +205,7 @@ class Recovery:
         """Read the log to its end, and say what speaks against the state that the service was started with."""
         while not self._majority.ahead.caught_up:
             if self.starter.overtaken.is_set() or self._ordering.base.slot > self._applier.point:
-                return "a snapshot leads further"
+                return OTHER_START
             await asyncio.sleep(limits.BACKOFF_SECONDS_MIN)
         if self._mode == "contract" and self._majority.wrong.at:
             return "it has brought a state along that differs from the majority's"
@@ -251,7 +252,7 @@ class Recovery:
             if differing.done():
                 why = self._count_difference(differing.result())
             elif overtaken.done():
-                why = "a snapshot leads further"
+                why = OTHER_START
             elif failing.done():
                 why = failing.result()
             elif hanging.done():

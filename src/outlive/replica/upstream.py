@@ -199,6 +199,12 @@ class Connection(asyncio.Protocol):
         elif not self._calls and now - self.moved_at > limits.SERVICE_IDLE_SECONDS_MAX:
             self.abort()
 
+    def retire(self) -> None:
+        """End the connection once its calls are answered."""
+        self._sent_last = True
+        if not self._calls:
+            self.abort()
+
     def abort(self) -> None:
         """Drop the connection; calls on it fail."""
         self._aborted = True
@@ -367,6 +373,8 @@ class Upstream:
         """Whether the service has died, or is just about to."""
         self.is_proxied: Callable[[], bool] = lambda: False
         """Whether connections lead to a proxy in front of the process with the state."""
+        self.gives_way_to: Upstream | None = None
+        """While a call waits there, no connection is kept here: some services serve one until it ends."""
         self.lets_finish = False
         """After an answer that is malformed, or that more may follow, wait until the service closes or is quiet.
 
@@ -470,10 +478,13 @@ class Upstream:
         if asleep > limits.STALL_SECONDS_MAX:
             self._woke_at = now
         seconds_max = self._seconds_allowed()
+        gives_way = self.gives_way_to is not None and self.gives_way_to.waiting_seconds > limits.SERVICE_WATCH_SECONDS
         for connection in (*self._full, *self._with_room):
             if asleep > limits.STALL_SECONDS_MAX and connection.busy:  # an idle one may be about to be closed
                 connection.moved_at = min(now, connection.moved_at + asleep)  # the service stood still, too
             connection.expire(now, seconds_max, self._events_seconds_max)
+            if gives_way:
+                connection.retire()
         if self.waiting_seconds > limits.SERVICE_WATCH_SECONDS:
             self._slow_at = now
 

@@ -112,6 +112,7 @@ class Copy:
         self.pool, self.passes = off_log(limits.READ_CONNECTIONS_MAX), off_log(options.passes_max)
         for upstream in (self.lane, self.pool, self.passes):
             upstream.watch(service)
+        self.pool.gives_way_to = self.passes.gives_way_to = self.lane
         self.tunnels = Tunnels(address, http, options.tunnels_max)
         peers = MeshChannel(mesh, Channel.ANSWERS)
         new_id = functools.partial(world.rng.randbytes, ID_BYTES)
