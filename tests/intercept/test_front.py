@@ -447,6 +447,8 @@ async def test_private_paths_are_reached_by_no_disguise(target: bytes) -> None:
         ("/lamps", b"/api", 200),
         ("/lamps", b"/lamps/1/restore", 200),
         ("/lamps", b"/real-estate;x", 200),
+        ("/*/statements", b"/state/statements", 403),
+        ("/*/state", b"/state/state", 403),
         ("/state/*", b"/state/lamp", 200),
         ("/lamps", b"/", 200),
     ],

@@ -334,6 +334,23 @@ def test_the_table_and_row_that_differ_are_named(pair: Pair) -> None:
     ]
 
 
+def test_a_definition_that_differs_hides_no_loss(pair: Pair) -> None:
+    """An operator may have it ignored: SQLite quotes the name of a table that a restore has renamed."""
+    scripts = (
+        "CREATE TABLE t (a, b); INSERT INTO t VALUES (1, 1), (2, 2); CREATE TABLE u (a)",
+        'CREATE TABLE "t" (a); INSERT INTO t VALUES (7)',
+    )
+    for place, script in zip(pair.places, scripts, strict=True):
+        with closing(sqlite3.connect(place / "app.db")) as database:
+            database.executescript(script)
+    assert [str(found) for found in pair.of_directories() if not found.is_within("*, its definition")] == [
+        "app.db, table t, column b, which only one has",
+        "app.db, table t, row 1, column a",
+        "app.db, table t, the number of its rows",
+        "app.db, table u, which only one has",
+    ]
+
+
 def test_rowids_count_where_a_table_has_them(pair: Pair) -> None:
     for place, rowid in zip(pair.places, (1, 2), strict=True):
         with closing(sqlite3.connect(place / "app.db", isolation_level=None)) as database:

@@ -47,8 +47,11 @@ class PrivatePath:
         names, private = _names(path), self._names
         if names == private:
             return _PRIVATE
-        common = private if private in names else names if private.endswith(names) else b"/"
-        return None if common[:-1] in _names(route.path.encode()) else _SIMILAR
+        if private not in names and not private.endswith(names):
+            return None
+        last = min(names, private, key=len).split(b"/")[-2]
+        by_wildcard = names.split(b"/").count(last) > _names(route.path.encode()).split(b"/").count(last)
+        return _SIMILAR if last and by_wildcard else None
 
 
 def _names(path: bytes) -> bytes:

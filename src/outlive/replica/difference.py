@@ -253,44 +253,65 @@ def _names_super_journal(path: str) -> bool:
 
 
 def _of_databases(name: str, one: Path, other: Path) -> Iterator[Difference]:
-    """Yield where the tables differ. Virtual tables are made of others, which are compared."""
     try:
         with closing(sqlite3.connect(one)) as first, closing(sqlite3.connect(other)) as second:
             first.text_factory = second.text_factory = _Text
-            schemas = [{*connection.execute(_SCHEMA)} for connection in (first, second)]
-            for kind, title, _ in sorted(schemas[0] ^ schemas[1], key=str):
-                yield Difference(f"{name or WHOLE}, {kind.decode()} {title.decode()}", "its definition", CHANCE)
-            for _, table, made_by in sorted(row for row in schemas[0] & schemas[1] if row[0] == b"table"):
-                if made_by and made_by.upper().startswith(b"CREATE VIRTUAL"):
-                    continue
-                title = table.decode()
-                where = f"{name or WHOLE}, table {title}"
-                yield from _of_rows(where, _rows(first, title), _rows(second, title))
-                if len(schemas[0]) <= _CHECKED_SCHEMA_MAX and _damage(first, title) != _damage(second, title):
-                    yield Difference(where, "which fails SQLite's integrity check at a copy", DAMAGE)
+            yield from _of_schemas(name or WHOLE, first, second)
     except (sqlite3.Error, UnicodeDecodeError):
         yield from _of_bytes(name, one, other)
+
+
+def _of_schemas(name: str, first: sqlite3.Connection, second: sqlite3.Connection) -> Iterator[Difference]:
+    """Yield each difference by itself: an operator who ignores a definition must still hear of lost rows."""
+    ours, theirs = ({(kind, title): sql for kind, title, sql in one.execute(_SCHEMA)} for one in (first, second))
+    for key in sorted(ours.keys() | theirs.keys(), key=str):
+        kind, title = (word.decode() for word in key)
+        where = f"{name}, {kind} {title}"
+        if key not in ours or key not in theirs:
+            yield Difference(where, _ONE_SIDED, CHANCE, "one" if key in ours else "other")
+            continue
+        if ours[key] != theirs[key]:
+            yield Difference(where, "its definition", CHANCE)
+        if kind == "table" and not (_is_virtual(ours[key]) or _is_virtual(theirs[key])):
+            yield from _of_tables(where, title, first, second)
+            if len(ours) <= _CHECKED_SCHEMA_MAX and _damage(first, title) != _damage(second, title):
+                yield Difference(where, "which fails SQLite's integrity check at a copy", DAMAGE)
+
+
+def _is_virtual(made_by: bytes | None) -> bool:
+    """Such a table is made of others, which are compared."""
+    return (made_by or b"").upper().startswith(b"CREATE VIRTUAL")
+
+
+def _of_tables(where: str, table: str, first: sqlite3.Connection, second: sqlite3.Connection) -> Iterator[Difference]:
+    ours, theirs = _columns(first, table), _columns(second, table)
+    for column in sorted({*ours} ^ {*theirs}):
+        yield Difference(f"{where}, column {column}", _ONE_SIDED, CHANCE, "one" if column in ours else "other")
+    common = ", ".join(_quoted(column) for column in ours if column in theirs)
+    source = f"FROM {_quoted(table)} NOT INDEXED"  # an index that covers these columns has another order
+    yield from _of_rows(where, *(one.execute(f"SELECT {common or 1} {source}") for one in (first, second)))
 
 
 def _damage(database: sqlite3.Connection, table: str) -> object:
     """Return the first thing that SQLite finds wrong with a table. A damaged index hides rows that a scan finds."""
     try:
         if _READ_AS_NUMBER.match(table) or database.execute(_COMPUTED_PARTS, {"table": table}).fetchone():
-            return None
+            return (b"ok",)
         database.execute("PRAGMA ignore_check_constraints = ON")
         return database.execute(f"PRAGMA integrity_check({_quoted(table)})").fetchone()
     except sqlite3.Error as error:  # also for a collation that only the service has; then it is the same at both
         return str(error)
 
 
-def _rows(database: sqlite3.Connection, table: str) -> sqlite3.Cursor:
-    """Return the rows with their rowids, which a service may use as ids without declaring them."""
-    columns = ", ".join(_quoted(name.decode()) for (name,) in database.execute(_STORED_COLUMNS, (table,)))
-    source = f"FROM {_quoted(table)}"
+def _columns(database: sqlite3.Connection, table: str) -> list[str]:
+    """Return those that are stored, and the rowid, which a service may use as an id without declaring it."""
+    columns = [name.decode() for (name,) in database.execute(_STORED_COLUMNS, (table,))]
+    source = f"FROM {_quoted(table)} LIMIT 0"
     try:
-        return database.execute(f"SELECT {columns}, _rowid_ {source}")
+        database.execute(f"SELECT _rowid_ {source}")
     except sqlite3.OperationalError:  # WITHOUT ROWID
-        return database.execute(f"SELECT {columns} {source}")
+        return columns
+    return [*columns, "_rowid_"]
 
 
 def _quoted(name: str) -> str:
