@@ -99,6 +99,17 @@ def test_no_write_waits_for_the_replay_of_a_newcomer(clusters: Clusters) -> None
     assert [answer.body for answer in cluster.ask_apps("/")] == [b"%d" % writes] * 2
 
 
+def test_a_deploy_that_never_came_up_needs_no_last_snapshot(clusters: Clusters) -> None:
+    cluster = clusters.start((*ITEMS, "old"), *DIRECTORY)
+    assert post(cluster, "one") == 201
+    assert cluster.stop() == 0
+    broken = Cluster((sys.executable, "-c", "x ("), cluster.directory, *DIRECTORY)
+    clusters.started.append(broken)
+    eventually(lambda: broken.log().count("service does not come up") >= 6, 30, "all have tried")
+    assert broken.stop() == 0
+    assert "no last snapshot" not in broken.log()
+
+
 def test_a_migration_that_is_in_no_snapshot_is_not_skipped(clusters: Clusters) -> None:
     first, migrating, last = (*ITEMS, "old"), (*ITEMS, "new", "old"), (*ITEMS, "new")
     cluster = clusters.start(first, *DIRECTORY)

@@ -17,10 +17,11 @@ from outlive.ordering import OrderingStatus
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.answers import NOT_EXECUTED
 from outlive.replica.apply import Applied, Applier
+from outlive.replica.calls import Answer, CallFailed, Fate
 from outlive.replica.majority import Majority, MajorityOptions
 from outlive.replica.notes import Cause
 from outlive.replica.sessions import SessionTable
-from outlive.replica.upstream import Answer, CallFailed, Fate, Upstream
+from outlive.replica.upstream import Upstream
 from outlive.storage.manifest import Facts
 from outlive.types import Batch, Index, Outcome, ReplicaId, Slot
 

@@ -28,8 +28,9 @@ from tests.replica.parts import (
 from outlive import limits
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import ORIGIN, OUTCOME_FORGOTTEN, Applied, Applier, extend_digest
+from outlive.replica.calls import CallFailed, Fate
 from outlive.replica.sessions import KEY_REUSED, OUTCOME_OVERHEAD_BYTES, SessionTable
-from outlive.replica.upstream import CallFailed, Fate, Upstream
+from outlive.replica.upstream import Upstream
 from outlive.storage.manifest import Facts
 from outlive.types import NOOP, Membership, Outcome, ReplicaId
 

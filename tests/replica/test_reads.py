@@ -29,6 +29,7 @@ from outlive import limits
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applier
 from outlive.replica.broken_off import BAD_UPSTREAM
+from outlive.replica.calls import CallFailed, Fate
 from outlive.replica.reads import (
     EVENT_STREAM,
     NO_QUORUM,
@@ -39,7 +40,7 @@ from outlive.replica.reads import (
     Read,
     Reads,
 )
-from outlive.replica.upstream import CallFailed, Fate, Upstream
+from outlive.replica.upstream import Upstream
 from outlive.types import NOOP, Call, Index, Outcome, ReadMode, Reply
 
 GET = call(method=b"GET")

@@ -26,8 +26,9 @@ from tests.replica.parts import (
 
 from outlive import limits
 from outlive.protocols.fields import HttpLimits
-from outlive.replica import upstream
-from outlive.replica.upstream import CallFailed, Fate, Upstream
+from outlive.replica import calls, upstream
+from outlive.replica.calls import CallFailed, Fate
+from outlive.replica.upstream import Upstream
 from outlive.types import Outcome
 
 GET = b"GET / HTTP/1.1\r\nHost: app\r\n\r\n"
@@ -42,8 +43,8 @@ POST = post(b"x")
 Connect = Callable[..., Upstream]
 
 
-async def ask(one: Upstream, data: bytes = GET) -> upstream.Answer:
-    answered: asyncio.Future[upstream.Answer] = asyncio.get_running_loop().create_future()
+async def ask(one: Upstream, data: bytes = GET) -> calls.Answer:
+    answered: asyncio.Future[calls.Answer] = asyncio.get_running_loop().create_future()
     one.call(data, data.split()[0], answered.set_result)
     async with asyncio.timeout(20):
         return await answered
@@ -105,9 +106,9 @@ async def test_calls_that_wait_are_refused_with_the_one_that_found_nobody(connec
 
 async def test_a_call_made_by_one_that_was_just_refused_is_answered_too(connect: Connect) -> None:
     one = connect(free_address())
-    answers: list[upstream.Answer] = []
+    answers: list[calls.Answer] = []
 
-    def again(answer: upstream.Answer) -> None:
+    def again(answer: calls.Answer) -> None:
         answers.append(answer)
         if len(answers) < 3:
             one.call(GET, b"GET", again)
@@ -184,7 +185,7 @@ async def test_what_is_known_of_a_call_that_failed(
 async def test_a_malformed_answer_to_an_ordered_call_may_finish(
     service: TinyService, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(upstream, "FINISH_SECONDS", 0.5)
+    monkeypatch.setattr(calls, "FINISH_SECONDS", 0.5)
     sent = []
 
     async def trickle(request: Request, writer: asyncio.StreamWriter) -> None:
@@ -204,7 +205,7 @@ async def test_a_malformed_answer_to_an_ordered_call_may_finish(
 
 async def test_the_wait_for_its_end_is_not_held_against_the_service(service: TinyService) -> None:
     service.answer = raw(b"HTTP/1.1 200 OK\r\nno field\r\n")
-    one = Upstream(service.address, HttpLimits(), 1, seconds_max=upstream.FINISH_SECONDS / 2)
+    one = Upstream(service.address, HttpLimits(), 1, seconds_max=calls.FINISH_SECONDS / 2)
     one.lets_finish = True
     assert await fate(one, POST) is Fate.MALFORMED
     await one.close()
@@ -253,7 +254,7 @@ async def test_a_body_behind_an_answer_that_has_none_is_nobodys(
     assert await ask(one) == Outcome(200, b"", b"true")
 
 
-def fates(answers: list[upstream.Answer]) -> list[Fate]:
+def fates(answers: list[calls.Answer]) -> list[Fate]:
     return [answer.fate for answer in answers if isinstance(answer, CallFailed)]
 
 
@@ -457,7 +458,7 @@ async def test_a_safe_call_is_not_sent_again_after_a_reset(service: TinyService,
     one = connect(service, retry_lost=True)
     await ask(one)
     service.answer = hang
-    answers: list[upstream.Answer] = []
+    answers: list[calls.Answer] = []
     one.call(GET, b"GET", answers.append)
     await until(lambda: len(service.got) == 2)
     one.reset()
@@ -481,7 +482,7 @@ async def test_a_call_given_up_while_connecting_is_never_sent(
     service: TinyService, connect: Connect, turns: int
 ) -> None:
     one = connect(service)
-    answers: list[upstream.Answer] = []
+    answers: list[calls.Answer] = []
     one.call(POST, b"POST", answers.append)
     for _ in range(turns):
         await asyncio.sleep(0)
@@ -497,7 +498,7 @@ async def test_a_call_that_nobody_waits_for_any_more_is_not_sent(service: TinySe
     held = Held()
     service.answer = held.keep
     lane = connect(service)
-    answers: list[upstream.Answer] = []
+    answers: list[calls.Answer] = []
     lane.call(post(b"first"), b"POST", answers.append)
     await held.gets(b"first")
     lane.call(post(b"given up"), b"POST", answers.append, lambda: False)
@@ -513,7 +514,7 @@ async def test_a_connection_given_up_that_fails_later_is_nobodys_fault(
     service: TinyService, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A hung service takes no more connections, and is replaced by one that does."""
-    real, asked, timed_out = upstream.connect, [], asyncio.Event()
+    real, asked, timed_out = calls.connect, [], asyncio.Event()
 
     async def slow(*how: Any) -> Any:
         asked.append(how)
@@ -539,9 +540,9 @@ async def test_calls_made_after_others_were_given_up_are_sent_in_their_order(
 ) -> None:
     service.answer = echo
     one = connect(service)
-    answers: list[upstream.Answer] = []
+    answers: list[calls.Answer] = []
 
-    def then_d(answer: upstream.Answer) -> None:
+    def then_d(answer: calls.Answer) -> None:
         answers.append(answer)
         one.call(post(b"d"), b"POST", answers.append)
 
@@ -557,9 +558,9 @@ async def test_calls_made_after_others_were_given_up_are_sent_in_their_order(
 
 async def test_an_answer_may_lead_to_the_next_call(service: TinyService, connect: Connect) -> None:
     one = connect(service)
-    answers: list[upstream.Answer] = []
+    answers: list[calls.Answer] = []
 
-    def again(answer: upstream.Answer) -> None:
+    def again(answer: calls.Answer) -> None:
         answers.append(answer)
         if len(answers) < 50:
             one.call(POST, b"POST", again)
@@ -573,8 +574,8 @@ async def test_an_answer_may_lead_to_the_next_call(service: TinyService, connect
 @pytest.mark.parametrize(("status", "taken"), [(400, 400), (200, Fate.BROKEN)])
 async def test_only_a_refusal_may_end_by_a_reset(status: int, taken: object, framing: bytes) -> None:
     """Node resets the connection if it has not read all of a body that it refuses, and else closes it."""
-    answers: list[upstream.Answer] = []
-    connection = upstream.Connection(HttpLimits(), 1, lambda: False, lets_finish=True)
+    answers: list[calls.Answer] = []
+    connection = calls.Connection(HttpLimits(), 1, lambda: False, lets_finish=True)
     connection.call(post(b"a"), b"POST", answers.append)
     connection.data_received(b"HTTP/1.1 %d Any\r\n%b\r\n\r\nhalf" % (status, framing))
     connection.connection_lost(ConnectionResetError())
@@ -583,9 +584,9 @@ async def test_only_a_refusal_may_end_by_a_reset(status: int, taken: object, fra
 
 @pytest.mark.parametrize(("is_proxied", "taken"), [(False, 200), (True, Fate.LOST)])
 async def test_a_proxy_may_end_an_answer_in_good_form_whose_worker_has_died(is_proxied: bool, taken: object) -> None:
-    answers: list[upstream.Answer] = []
+    answers: list[calls.Answer] = []
     dying = iter((False, True)).__next__
-    connection = upstream.Connection(HttpLimits(), 1, dying, lets_finish=False, is_proxied=is_proxied)
+    connection = calls.Connection(HttpLimits(), 1, dying, lets_finish=False, is_proxied=is_proxied)
     connection.call(post(b"a"), b"POST", answers.append)
     connection.data_received(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nhalf\r\n")
     connection.data_received(b"0\r\n\r\n")

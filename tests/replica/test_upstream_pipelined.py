@@ -17,8 +17,9 @@ from tests.replica.parts import (
 from tests.replica.test_upstream import Connect, ask, post
 
 from outlive import limits
-from outlive.replica import upstream
-from outlive.replica.upstream import CallFailed, Fate, Upstream
+from outlive.replica import calls
+from outlive.replica.calls import CallFailed, Fate
+from outlive.replica.upstream import Upstream
 from outlive.types import Outcome
 
 
@@ -26,7 +27,7 @@ class Pipeline:
     """Four calls on one connection, and their answers in the order in which they came."""
 
     def __init__(self, one: Upstream) -> None:
-        self.answers: list[tuple[bytes, upstream.Answer]] = []
+        self.answers: list[tuple[bytes, calls.Answer]] = []
         for body in (b"a", b"b", b"c", b"d"):
             one.call(post(body), b"POST", lambda answer, body=body: self.answers.append((body, answer)))  # type: ignore[misc]
 

@@ -12,7 +12,7 @@ from tests.replica.parts import http
 from tests.replica.test_upstream import post
 
 from outlive.protocols.fields import HttpLimits
-from outlive.replica.upstream import Answer, CallFailed, Connection, Fate, connect
+from outlive.replica.calls import Answer, CallFailed, Connection, Fate, connect
 from outlive.types import Outcome
 
 

@@ -9,10 +9,11 @@ import time
 
 import pytest
 from tests.replica.alone import Copy
-from tests.replica.parts import Held, Request, TinyService, hang, http, until
+from tests.replica.parts import Held, Request, TinyService, echo, hang, http, until
 from tests.replica.test_upstream import GET, POST, Connect, ask
 
 from outlive import limits
+from outlive.replica.calls import CallFailed
 from outlive.types import Outcome
 
 
@@ -113,3 +114,29 @@ async def test_steady_reads_keep_no_write_from_a_service_that_serves_one_connect
             assert isinstance(await ask(pool), Outcome)
         assert isinstance(write.result(), Outcome)
         await until(lambda: not turn.locked())
+
+
+async def test_the_wait_for_a_service_to_be_quiet_is_no_stall(service: TinyService, connect: Connect) -> None:
+    """All copies but the first would leave the shared front at each answer that is too large."""
+
+    async def too_large(_: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 99999999\r\n\r\n")
+
+    service.answer, lane = too_large, connect(service)
+    lane.lets_finish = True
+    asked = asyncio.create_task(ask(lane, POST))
+    await asyncio.wait([asked], timeout=0.8)
+    assert lane.waiting_seconds < 0.5
+    assert isinstance(await asked, CallFailed)
+
+
+async def test_a_call_that_was_given_up_counts_until_the_next_answer(
+    service: TinyService, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    service.answer, one = hang, connect(service)
+    with monkeypatch.context() as hasty:
+        hasty.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 0.01)
+        await ask(one)
+    before, service.answer = one.has_timed_out, echo
+    await ask(one)
+    assert (before, one.has_timed_out) == (True, False)

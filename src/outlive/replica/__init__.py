@@ -2,7 +2,7 @@
 
 `desk` takes calls from the front door and answers them, unless `admission` finds that they would wait too long;
 `apply` executes the ordered ones, in order, once; `sessions` remembers what was executed, `tombstones` the keys of long
-ago; `reads` holds calls that stay off the log until their read barrier; `upstream` speaks HTTP to the service;
+ago; `reads` holds calls that stay off the log until their read barrier; `upstream` makes `calls` to the service;
 `tunnels` ask it for WebSockets, which `relay` then carries; `service` is its process, `place` where that runs,
 `listeners` who of it listens, `processes` ends all that it has started, `heartbeat` tells whether it lives; `recovery`
 brings a dead or lagging copy back by its `starter`, and an `inquest` finds the command that it keeps dying after;

@@ -32,12 +32,13 @@ from outlive.ordering import Ordering
 from outlive.protocols.canonical import delivery_bytes
 from outlive.protocols.problems import problem
 from outlive.replica.answers import UNKNOWN, to_request, without_fields
+from outlive.replica.calls import Answer, CallFailed
 from outlive.replica.halts import Ruling
 from outlive.replica.letters import Letter, letter, refusal_for
 from outlive.replica.majority import Majority
 from outlive.replica.notes import FOR_EVER, note_of
 from outlive.replica.sessions import EXECUTE, SessionTable, Verdict
-from outlive.replica.upstream import Answer, CallFailed, Upstream
+from outlive.replica.upstream import Upstream
 from outlive.storage.manifest import Facts
 from outlive.types import NO_BASE, Batch, Command, Index, Membership, Outcome, Slot, founding
 from outlive.wire import decode_batch

@@ -175,19 +175,20 @@ class Checkpoints:
         if self._halted:
             log.warning("no last snapshot is taken, since writes are refused", hint="a deploy needs one: drop first")
             return
-        if not self._has_snapshot_at(applied):
+        if not self.has_snapshot_at(applied):
             self._begin(self._applier.stretch)
             if self._task is not None:
                 await self._task
-        if self._has_snapshot_at(applied):
+        if self.has_snapshot_at(applied):
             log.info("the last snapshot holds all writes", index=applied)
 
     def give_up_last(self) -> None:
         """Learn that the time for the last one has run out."""
-        if not self._has_snapshot_at(self._applier.applied):
+        if not self.has_snapshot_at(self._applier.applied):
             log.warning("no last snapshot was taken in time", hint="a deploy needs one; `--keep-log` does not")
 
-    def _has_snapshot_at(self, index: Index | None) -> bool:
+    def has_snapshot_at(self, index: Index | None) -> bool:
+        """Say whether the newest one was taken there."""
         return bool(self._store.held) and self._store.held[0].index == index
 
     @property

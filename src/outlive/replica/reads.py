@@ -31,8 +31,9 @@ from outlive.protocols.fields import SAFE_METHODS
 from outlive.protocols.problems import problem
 from outlive.replica.apply import Applier
 from outlive.replica.broken_off import BAD_UPSTREAM
+from outlive.replica.calls import Answer, CallFailed, Fate
 from outlive.replica.letters import request_line
-from outlive.replica.upstream import Answer, CallFailed, Fate, Upstream
+from outlive.replica.upstream import Upstream
 from outlive.types import Call, Index, Outcome, ReadMode, Reply, Slot
 
 log = structlog.get_logger(room="replica")

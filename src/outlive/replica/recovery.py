@@ -33,6 +33,7 @@ from outlive.errors import LogsDiffer
 from outlive.ordering import Ordering
 from outlive.replica.apply import Applier
 from outlive.replica.broken_off import BAD_UPSTREAM, broken_off
+from outlive.replica.calls import CallFailed, Fate
 from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.inquest import Inquest
 from outlive.replica.letters import request_line
@@ -43,7 +44,7 @@ from outlive.replica.recheck import NEWEST_IS_NEXT, Recheck
 from outlive.replica.restore import Restorer
 from outlive.replica.service import Service
 from outlive.replica.starter import Interrupted, Starter, StateMode
-from outlive.replica.upstream import CallFailed, Fate, Upstream
+from outlive.replica.upstream import Upstream
 from outlive.types import Index, Slot
 
 log = structlog.get_logger(room="replica")
@@ -424,7 +425,7 @@ class Recovery:
                 self.on_service_failed()
                 return why
             # A service that shuts down closes its connections before it exits, so `has_ended` waits for that.
-            # A malformed answer is no sign of a shutdown, and that wait would hold up every later command.
+            # A malformed answer is no sign of a shutdown, and the lane has let the service finish that call already.
             malformed = failed.fate is Fate.MALFORMED
             ended = self._service.is_dying() if malformed else await self._service.has_ended()
             if ended or self._applier.in_flight > 1 or failed.fate is Fate.LOST:

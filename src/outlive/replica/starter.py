@@ -28,10 +28,11 @@ from outlive import limits
 from outlive.errors import Misbehaviour, Misuse
 from outlive.ordering import Ordering
 from outlive.replica.apply import Applier
+from outlive.replica.calls import Answer, CallFailed, Fate
 from outlive.replica.notes import Cause
 from outlive.replica.restore import PassedOver, RestoreFailed, Restorer
 from outlive.replica.service import Service
-from outlive.replica.upstream import Answer, CallFailed, Fate, Upstream
+from outlive.replica.upstream import Upstream
 from outlive.replica.wrong_mark import HALF_BUILT
 from outlive.storage.snapshots import Snapshot
 from outlive.types import Index, Outcome, Slot

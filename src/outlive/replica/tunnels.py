@@ -17,9 +17,9 @@ from outlive.protocols.fields import HttpLimits
 from outlive.protocols.responses import BadResponse, ResponseParser
 from outlive.protocols.upgrades import events_bytes, upgrade_bytes
 from outlive.replica.broken_off import BAD_UPSTREAM
+from outlive.replica.calls import CallFailed, connect
 from outlive.replica.reads import READ_TIMEOUT, SERVICE_DOWN
 from outlive.replica.relay import Tunnel
-from outlive.replica.upstream import CallFailed, connect
 from outlive.types import Call, Outcome
 
 

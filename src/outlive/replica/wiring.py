@@ -264,9 +264,11 @@ class Copy:
         """Say whether the service is idle, or keeps a read waiting: nothing else would show that it hangs.
 
         Never while it has a write, a passed call or a checkpoint, since some serve one connection after the other.
+        But passed calls excuse it only until one is given up: a client that polls would hide a hang for good.
         """
         captured = self.checkpoints is not None and self.checkpoints.under_way
-        if not self.recovery.ready or captured or self.lane.connected or self.passes.connected:
+        passing = self.passes.connected and not self.passes.has_timed_out
+        if not self.recovery.ready or captured or self.lane.connected or passing:
             return False
         idle = not (self.pool.connected or self.tunnels.connected)
         return idle or self.pool.waiting_seconds > limits.STALL_SECONDS_MAX
@@ -277,7 +279,8 @@ class Copy:
         while index != self._ordering.last_index or (self.recovery.ready and self.majority.agreement.confirmed < index):
             index = self._ordering.last_index
             await asyncio.sleep(limits.LAST_CHECKPOINT_QUIET_SECONDS)
-        if self.checkpoints is not None:
+        # A service that does not come up is not waited for, if nothing was written since its snapshot.
+        if self.checkpoints is not None and (self.recovery.ready or not self.checkpoints.has_snapshot_at(index)):
             applier, recovery = self.applier, self.recovery
             await self.checkpoints.take_last(lambda: recovery.ready and not (recovery.lag or applier.in_flight))
 
