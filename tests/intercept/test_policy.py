@@ -43,7 +43,7 @@ def test_all_others_are_ordered(method: bytes) -> None:
         (b"POST", b"/Search/", Mode.ORDERED),
         (b"GET", b"/users/7/avatar", Mode.STALE),
         (b"GET", b"/users/7/8/avatar", Mode.READ),
-        (b"GET", b"/users//avatar", Mode.READ),
+        (b"GET", b"/users//avatar", Mode.ORDERED),
         (b"GET", b"/pay/a/b", Mode.ORDERED),
         (b"GET", b"/pay", Mode.READ),
         (b"POST", b"/health", Mode.PASS),
@@ -64,10 +64,10 @@ def test_escapes_do_not_lead_around_a_route(target: bytes) -> None:
 @pytest.mark.parametrize(
     "target",
     [
-        b"/health/../incr", b"/health/%2e%2e/incr", b"/./incr", b"//incr", b"/incr/.", b"/incr/x/..", b"/pay%2fb",
-        b"/pay%2Fb", b"/pay%5cb", b"/health\\..\\incr", b"/incr;x=y", b"/incr%3bx", b"/incr%00", b"/incr%0a",
+        b"/health/../incr", b"/health/%2e%2e/incr", b"/./incr", b"//incr", b"/incr/.", b"/x/..", b"/a%2fb",
+        b"/a%2Fb", b"/a%5cb", b"/health\\..\\incr", b"/incr;x=y", b"/incr%3bx", b"/incr%00", b"/incr%0a",
         b"/incr%zz", b"/incr%4", b"/incr%",
-        b"/health%2f%2e%2e%2fincr", b"/incr%FF", b"/in%C3cr", b"/incr%3Fa", b"/incr%23a", b"/incr%20", b"/%69ncr%3Fb",
+        b"/health%2f%2e%2e%2fincr", b"/incr%FF", b"/in%C3cr", b"/incr%3Fa", b"/incr%23a", b"/incr%20", b"/%78/a%3Fb",
     ],
 )  # fmt: skip
 def test_a_path_that_can_be_read_in_two_ways_is_ordered(target: bytes) -> None:
@@ -143,11 +143,17 @@ def test_a_slash_at_the_end_does_not_turn_a_write_into_a_read() -> None:
     assert [policy.match(b"POST", path).mode for path in (b"/queries/", b"/queries/a")] == [Mode.ORDERED, Mode.READ]
 
 
-def test_an_ambiguous_read_is_ordered_only_with_the_words_of_an_ordered_route() -> None:
-    """Or a search for "C#" would be executed by all copies, and stop writes if its page tells the time."""
-    policy = RoutePolicy([Route("/like/*/up", Mode.ORDERED)])
-    assert policy.match(b"GET", b"/tags/c%23").mode is Mode.READ
-    assert policy.match(b"GET", b"/x/../LI%09ke/a/%2575p").mode is Mode.ORDERED
+@pytest.mark.parametrize(
+    ("glob", "path", "mode"),
+    [
+        ("/api/incr", b"/apiincr", Mode.ORDERED),
+        ("/z\u00e4hlen", b"/z%E4hlen", Mode.ORDERED),
+        ("/*add", b"/50%25add", Mode.ORDERED),
+        ("/go/*", b"/good", Mode.READ),
+    ],
+)
+def test_an_ordered_route_covers_what_lenient_routers_take_for_it(glob: str, path: bytes, mode: Mode) -> None:
+    assert RoutePolicy([Route(glob, Mode.ORDERED)]).match(b"GET", path).mode is mode
 
 
 def test_a_star_at_the_root_matches_the_root() -> None:

@@ -12,6 +12,10 @@ from outlive.intercept.private import PrivatePath
     ("private", "target", "is_refused"),
     [
         ("//api//./state;v=1?all", b"/api/state", True),
+        ("/api/state", b"/apistate", True),
+        ("/api/state", b"/apistate;x", True),
+        ("/api/v1/state", b"/apiv1/state", True),
+        ("/z%C3%A4hler", b"/z%E4hler", True),
         ("/?dump", b"/", True),
         ("/?dump", b"/a%3F", False),
         ("/?dump", b"/a", False),

@@ -7,8 +7,8 @@ the same handler.
 
 Where routes are set, a path that could be understood in two ways (dot segments, doubled or encoded slashes,
 backslashes, path parameters, an encoded ?, # or %, a space at either end of a segment, broken escapes, bytes that are
-not UTF-8) matches none. It is ordered if its method is unsafe, or it has all the words of a route that orders its
-method. Else it reads: an ordered read that answers by chance would stop all writes.
+not UTF-8) matches none. It is ordered if any path with its method may be: to ask for a route's words in it would be
+guessing again. Else it reads: an ordered read that answers by chance would stop all writes.
 So that no write gets by, an ordered route also matches whatever the case, with or without a slash at the end: Express
 takes those for the same. Any other route has to match without decoding too: for Express, /%73earch is not /search.
 """
@@ -27,7 +27,7 @@ from outlive.protocols.fields import SAFE_METHODS
 
 _AMBIGUOUS = re.compile(r"//|/\.\.?(?:/|\Z)|/\s|\s(?:/|\Z)|[\\;?#%\x00-\x1f\x7f\ufffd]")
 """In a decoded path. The last character stands for bytes that are not UTF-8."""
-_UNSEEN = re.compile(r"[\x00-\x20\x7f]")
+_INNER_SLASH = re.compile(r"(?<=.)/(?=.)")
 _NEEDED_ESCAPE = re.compile(rb"%(?:20|[89A-Fa-f][0-9A-Fa-f])")
 _FOREIGN = re.compile(r"\{.*?\}|<.*?>|(?<=/):\w+|\?|%[0-9A-Fa-f]{2}")
 """As frameworks and URLs write paths. Such a route would match no request, and nobody would notice."""
@@ -75,8 +75,7 @@ class RoutePolicy:
         path = target.partition(b"?")[0]
         if is_ambiguous(path):
             possible = (route for _, methods, route in self._routes if not methods or method in methods)
-            _, letters = loose_readings(path)
-            ordered = [route for route in possible if route.mode is Mode.ORDERED and _has_words_of(route, letters)]
+            ordered = [route for route in possible if route.mode is Mode.ORDERED]
             keyed = any(route.key_required for route in ordered)
             return Route("**", Mode.ORDERED, key_required=keyed) if ordered else default
         decoded = unquote_to_bytes(path)
@@ -92,20 +91,6 @@ class RoutePolicy:
 def is_ambiguous(path: bytes) -> bool:
     """Say whether routers may differ in how they read a path, as it was sent."""
     return b"%2f" in path.lower() or _AMBIGUOUS.search(unquote_to_bytes(path).decode(errors="replace")) is not None
-
-
-def loose_readings(path: bytes) -> tuple[str, str]:
-    """Return an ambiguous path decoded, with and without its control characters: parsers stop there, or drop them.
-
-    It is decoded twice, as by a service behind a proxy of its own.
-    """
-    decoded = fold_case(unquote_to_bytes(unquote_to_bytes(path))).decode()
-    return decoded, _UNSEEN.sub("", decoded)
-
-
-def _has_words_of(route: Route, path: str) -> bool:
-    """However a router cuts a path up, it finds no word that is not in it."""
-    return all(word in path for word in re.findall(r"\w+", fold_case(route.path.encode()).decode()))
 
 
 def fold_case(path: bytes) -> bytes:
@@ -129,7 +114,8 @@ def _compile(route: Route) -> re.Pattern[bytes]:
         hint = "write * for a parameter, leave the query out, and write characters without escapes"
         raise Misuse(f"route path {glob!r} has {found[0]!r}, which would be taken literally", hint)
     parts = re.split(r"(\*\*|\*)", fold_case(glob.encode()).decode().removesuffix("/") if lenient else glob)
-    pattern = "".join([_WILDCARDS.get(part, re.escape(part)) for part in parts])
+    slash = "/?" if lenient else "/"  # with SCRIPT_NAME=/api, gunicorn takes /apiincr for /api/incr
+    pattern = "".join([_WILDCARDS.get(part) or _INNER_SLASH.sub(slash, re.escape(part)) for part in parts])
     if not lenient and glob[1:].endswith("/*"):  # for Express, /queries/ is /queries, which may be a write
         pattern += "(?<!/)"
     return re.compile((f"{pattern}/?" if lenient else pattern).encode(), re.DOTALL)

@@ -15,7 +15,7 @@ import posixpath
 import re
 from urllib.parse import unquote_to_bytes
 
-from outlive.intercept.policy import Route, fold_case, is_ambiguous, loose_readings
+from outlive.intercept.policy import Route, fold_case, is_ambiguous
 from outlive.protocols.problems import problem
 from outlive.types import Outcome
 
@@ -27,6 +27,7 @@ _SIMILAR = problem(
     "If it is another one, the operator can open it by a route that names it.",
 )
 _ENDING = re.compile(rb"(?<!/)\.[^/]*")
+_UNSEEN = re.compile(r"[\x00-\x20\x7f]")
 _PARAMETERS = re.compile(r";[^/?]*|\?.*")
 
 
@@ -36,15 +37,19 @@ class PrivatePath:
     def __init__(self, target: str) -> None:
         path = "/" + _PARAMETERS.sub("", target).lstrip("/")
         self._names = _names(posixpath.normpath(path).encode())
-        last = posixpath.basename(self._names[:-1]).decode()
-        self._last_name = re.compile(rf"[/\\]\s*+{re.escape(last)}(?! *[\w-])")
+        *prefix, last = map(re.escape, self._names[1:-1].decode().split("/"))
+        # With SCRIPT_NAME=/api, gunicorn takes /apistate for /api/state.
+        self._joined = re.compile(f"^/{'/?'.join([*prefix, last])}/".encode())
+        before = "".join(f"(?:{name})?" for name in prefix)
+        self._last_name = re.compile(rf"[/\\]{before}\s*+{last}(?! *[\w-])")
 
     def refusal(self, target: bytes, route: Route) -> Outcome | None:
         """Return the answer to a request that may lead here, or None."""
         path = target.partition(b"?")[0]
         if is_ambiguous(path):
-            return _PRIVATE if any(map(self._last_name.search, loose_readings(path))) else None
-        names, private = _names(path), self._names
+            return _PRIVATE if any(map(self._last_name.search, _decodings(path))) else None
+        private = self._names
+        names = self._joined.sub(lambda _: private, _names(path))
         if names == private:
             return _PRIVATE
         if private not in names and not private.endswith(names):
@@ -52,6 +57,14 @@ class PrivatePath:
         last = min(names, private, key=len).split(b"/")[-2]
         by_wildcard = names.split(b"/").count(last) > _names(route.path.encode()).split(b"/").count(last)
         return _SIMILAR if last and by_wildcard else None
+
+
+def _decodings(path: bytes) -> set[str]:
+    """Decode once and twice, as UTF-8 and Latin-1. Some parsers stop at a control character, and some drop it."""
+    once = unquote_to_bytes(path)
+    decoded = (once, unquote_to_bytes(once), once.decode("latin-1").encode())
+    texts = {fold_case(each).decode() for each in decoded}
+    return texts | {_UNSEEN.sub("", text) for text in texts}
 
 
 def _names(path: bytes) -> bytes:
