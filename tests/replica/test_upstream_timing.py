@@ -9,7 +9,7 @@ import time
 
 import pytest
 from tests.replica.alone import Copy
-from tests.replica.parts import Held, Request, TinyService, echo, hang, http, until
+from tests.replica.parts import Held, Request, TinyService, hang, http, until
 from tests.replica.test_upstream import GET, POST, Connect, ask
 
 from outlive import limits
@@ -86,6 +86,7 @@ async def test_a_call_waits_for_room_in_the_listen_queue(connect: Connect, monke
         one.call(GET, b"GET", lambda answer: None, wanted=lambda: False)
         asked = asyncio.create_task(ask(one))
         await until(lambda: one.waiting_seconds > 0.3)
+        assert one.gave_up_at > one.heard_at
         busy.accept()[0].close()
         await until(lambda: one.busy)
         with busy.accept()[0] as served:
@@ -128,15 +129,3 @@ async def test_the_wait_for_a_service_to_be_quiet_is_no_stall(service: TinyServi
     await asyncio.wait([asked], timeout=0.8)
     assert lane.waiting_seconds < 0.5
     assert isinstance(await asked, CallFailed)
-
-
-async def test_a_call_that_was_given_up_counts_until_the_next_answer(
-    service: TinyService, connect: Connect, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    service.answer, one = hang, connect(service)
-    with monkeypatch.context() as hasty:
-        hasty.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 0.01)
-        await ask(one)
-    before, service.answer = one.has_timed_out, echo
-    await ask(one)
-    assert (before, one.has_timed_out) == (True, False)

@@ -6,9 +6,8 @@ GET of that is answered with 2xx. From then on the heartbeat takes any status fo
 
 Any other service is told on a new connection that nothing more will come, and closes it if it lives. That is no
 request, so it changes nothing and stands in no access log. A service that never closes it (one on hypercorn) can't be
-judged like that, and is not suspected. Nor is any while it has a write, a passed call or a checkpoint, since some serve
-one connection at a time; unless it was silent before that. A write that waits shows a hang by itself: see `recovery`.
-`wiring.Copy._sign_is_due` has all conditions.
+judged like that, and is not suspected. Nor is any while it has other work: `wiring.Copy._sign_is_due` has a table.
+A write that waits shows a hang by itself: see `recovery`.
 """
 
 from __future__ import annotations
@@ -202,6 +201,12 @@ class Heartbeat:
         """How many signs were missed in a row."""
         self._missed_since = self._loop.time()
         """When the first of them was."""
+        self._sign_at = self._loop.time()
+
+    @property
+    def alive_at(self) -> float:
+        """When the service last gave a sign or an answer, or came up."""
+        return max(self._sign_at, self._heard_at())
 
     @property
     def silent(self) -> bool:
@@ -231,7 +236,7 @@ class Heartbeat:
         if gives_one is None:
             self._missed = 0
         elif gives_one:
-            self._gave_one, self._missed = True, 0
+            self._gave_one, self._missed, self._sign_at = True, 0, self._loop.time()
         elif not self._gave_one:
             self._early_tries = max(0, self._early_tries - 1)
         elif self._due() or self.silent:

@@ -81,8 +81,8 @@ class Upstream:
         """With the time at which each began."""
         self.heard_at = float("-inf")
         """When the service last answered."""
-        self.has_timed_out = False
-        """A call was given up since then."""
+        self.gave_up_at = float("-inf")
+        """When a call last got no connection, or no answer in time."""
         self._slow_at = float("-inf")
         """When a call was last seen to take long."""
         self._resets = 0
@@ -215,6 +215,8 @@ class Upstream:
 
         connection = await connect(self._address, new, may_wait)
         del self._connecting[task]
+        if isinstance(connection, CallFailed) and resets == self._resets:
+            self.gave_up_at = self._loop.time()
         if resets != self._resets:
             if isinstance(connection, Connection):
                 connection.abort()
@@ -260,9 +262,9 @@ class Upstream:
 
     def _answered(self, connection: Connection, waiting: _Waiting, answer: Answer, resets: int) -> None:
         if not isinstance(answer, CallFailed):
-            self.heard_at, self.has_timed_out = self._loop.time(), False
+            self.heard_at = self._loop.time()
         elif answer.fate is Fate.SILENT:
-            self.has_timed_out = True
+            self.gave_up_at = self._loop.time()
         if connection in self._full and (connection.room or not connection.busy):  # or a queued call loses its place
             del self._full[connection]
             self._with_room.append(connection)

@@ -261,17 +261,23 @@ class Copy:
         return self.passes.was_busy_since(time) or self.tunnels.was_busy_since(time) or has_failed_export
 
     def _sign_is_due(self) -> bool:
-        """Say whether the service is idle, or keeps a read waiting: nothing else would show that it hangs.
+        """Say whether only the heartbeat would show a hang. Some services serve one connection after the other.
 
-        Never while it has a write, a passed call or a checkpoint, since some serve one connection after the other.
-        But passed calls excuse it only until one is given up: a client that polls would hide a hang for good.
+        the first row that holds                               due
+        it is not ready, or has a write or a checkpoint        no: those have their own time limits
+        a passed call was given up since it last showed life   yes, or a client that polls would hide a hang
+        it has a passed call                                   no: that may be waiting for our front
+        it keeps a read waiting                                yes
+        it has a read or a stream                              no
+        it is idle                                             yes
         """
         captured = self.checkpoints is not None and self.checkpoints.under_way
-        passing = self.passes.connected and not self.passes.has_timed_out
-        if not self.recovery.ready or captured or self.lane.connected or passing:
+        if not self.recovery.ready or captured or self.lane.connected:
             return False
+        if self.passes.gave_up_at > max(self.heartbeat.alive_at, self.passes.heard_at):
+            return True
         idle = not (self.pool.connected or self.tunnels.connected)
-        return idle or self.pool.waiting_seconds > limits.STALL_SECONDS_MAX
+        return not self.passes.connected and (idle or self.pool.waiting_seconds > limits.STALL_SECONDS_MAX)
 
     async def rest(self) -> None:
         """Stay while others need this copy's votes and answers, and take a last checkpoint if there are any."""
