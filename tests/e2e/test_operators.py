@@ -140,3 +140,22 @@ def assert_runs(clusters: Clusters, command: tuple[str, ...], expected: list[str
     cluster = clusters.start(command, *DIRECTORY)
     assert items(cluster) == expected
     assert cluster.stop() == 0
+
+
+def test_a_last_snapshot_that_is_wrong_at_all_copies_gives_way_to_the_log(clusters: Clusters) -> None:
+    cluster = clusters.start((*ITEMS, "items"), *DIRECTORY)
+    assert post(cluster, "one") == 201
+    cluster.settled()
+    for file in cluster.data_dir.glob("r*/app/*"):
+        file.unlink()
+    assert cluster.stop() == 0
+    cluster = clusters.start((*ITEMS, "items"), *DIRECTORY)
+    assert items(cluster) == ["one"]
+    assert "last snapshot is not what the log leads to" in cluster.log()
+    assert cluster.stop() == 0
+
+    (cluster.data_dir / "cluster.json").unlink()
+    refused = Cluster((*ITEMS, "items"), cluster.directory, *DIRECTORY)
+    clusters.started.append(refused)
+    assert refused.process.wait(30) == 3
+    eventually(lambda: "cluster.json is gone" in refused.log(), 5, "it says why")

@@ -110,6 +110,8 @@ def checked(tmp_path: Path) -> Checked:
 
 
 async def test_a_whole_export_passes_whatever_the_order_of_its_keys(checked: Checked) -> None:
+    state = {"orders": [{"what": "1", "id": 1}, {"what": "2", "id": 2}], "last_id": 2, "likes": 3, "used": []}
+    checked.end = made(checked.store, 5, json.dumps(state).encode(), checked.end.sessions())
     assert await checked.report() == DrillReport("passed")
     writes = [[body for body in life if body.isdigit()] for life in checked.process.lives]
     assert writes == [[b"1", b"2", b"3", b"4", b"5"], [b"1"], [b"2", b"3"], [b"4", b"5"], []]

@@ -31,6 +31,10 @@ STILL_CHECKING = (
     "still checking, for up to {:g} s in all: what the export forgets would be lost"
     " - to go on without the check, press Ctrl-C and set snapshot.drill = false for one run"
 )
+UNLIKE_HINT = (
+    "look for what changes the state past the log: a read, a timer, a SIGTERM to the service, another program;"
+    " if that place holds no state, name it with --snapshot-ignore"
+)
 CRASHED_HINT = "try again; to deploy without the check, set snapshot.drill = false for one run"
 
 
@@ -63,6 +67,8 @@ def check_snapshots(
             one.misread(version, ignored).learn(Misread(version, report.difference))
     elif report.result == "not_restored":
         note(f"warning: the version that ran last can't take its snapshots back: {report.why}")
+    elif report.result == "unlike_log":
+        note(f"warning: {replica.name}'s last snapshot is not what the log leads to, in {report.why} - {UNLIKE_HINT}")
     elif report.result == "failed" and drops_log:
         what = f"the last snapshot could not be checked, and a deploy keeps nothing else: {report.why}"
         raise IdentityRefused(f"{what} - {replica.directory / JOB}.log", CRASHED_HINT)
@@ -73,7 +79,7 @@ def check_snapshots(
 
 def unchecked(report: DrillReport | None) -> str:
     """Say what is at stake if the check came to no result; nothing if it came to one."""
-    if report is None or report.difference is not None or report.result in ("passed", "not_restored"):
+    if report is None or report.difference is not None or report.result not in ("failed", "unclear"):
         return ""
     return (
         f"the version that ran last could not be checked against the log: {report.why}"

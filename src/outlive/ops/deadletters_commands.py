@@ -11,6 +11,7 @@ from typing import Annotated, Any
 import typer
 
 from outlive import limits
+from outlive.errors import Misuse
 from outlive.ops import client, view
 from outlive.ops.options import Admin, Color, DataDir, Format, Tls, listener
 
@@ -109,7 +110,12 @@ def drop(
     Either kind stays listed until it is retried, or dropped once more.
     """
     for index in dict.fromkeys(indices):  # a second drop would forget a request that the first has set aside
-        answer = _ask(data_dir, admin, tls, f"/{index}/drop{'?force=true' if force else ''}", "POST")
+        try:
+            answer = _ask(data_dir, admin, tls, f"/{index}/drop{'?force=true' if force else ''}", "POST")
+        except Misuse as error:
+            if len(indices) == 1:
+                raise
+            raise Misuse(f"stopped at {index}: {error.what}", error.hint) from error
         print(f"{answer['index']}: {answer['done']}", file=sys.stderr)
 
 

@@ -45,7 +45,7 @@ from outlive.replica.difference import Difference
 from outlive.replica.stand_in import not_taken_back
 from outlive.storage import Identity
 from outlive.storage.identity import LOCK_NAME as DATA_LOCK_NAME
-from outlive.storage.identity import claimed_epoch, is_in_use
+from outlive.storage.identity import MARKER_NAME, claimed_epoch, is_in_use
 from outlive.storage.room import drop_ballast
 from outlive.types import ReplicaId
 
@@ -159,6 +159,9 @@ class RunDirectory:
         With `fresh` an earlier one is forgotten.
         """
         known = self.known_cluster()
+        if known is None and any(self.path.glob(f"r[0-9]*/data/{MARKER_NAME}")):
+            hint = "put that file back; to start empty, give another --data-dir"
+            raise IdentityRefused(f"replicas have data here, but {CLUSTER_NAME} is gone - {self.path}", hint)
         if known is None or known.storage == "memory" or fresh:
             if known:
                 self._forget("data", "app", "place")

@@ -137,7 +137,7 @@ class Supervisor:
             if cluster.versions and driver != "none" and run.snapshot.drill:
                 cluster = self._cross_check(cluster, version, drops_log=drops_log)
                 if not drops_log:  # a deploy makes them equal, and says so
-                    self._compare_last_snapshots(cluster)
+                    self._differed = self._where_parted(cluster)
         cluster = directory.admit(cluster, version, keep_log=keep_log, ignored=ignored, contract=contract)
         if cluster.left_at is not None:
             note(f"this data was left at a deploy, and lacks whatever was written in {directory.path.parent} since")
@@ -157,18 +157,25 @@ class Supervisor:
         replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
         report = check_snapshots(replicas, last, self._run, self._display.note, drops_log=drops_log)
         self._unchecked = unchecked(report)
+        if report is not None and report.result == "unlike_log" and not self._where_parted(cluster):
+            self._go_by_log(cluster)  # if they have parted, the others may be right, and the user hears who differs
         if report is None or report.result != "not_restored":
             return cluster
         may_be_mended = cluster.versions != [version] or cluster.restore_settings != _restore_settings(self._run)
-        if may_be_mended and not drops_log and sum(replica.retire_snapshots(last) for replica in replicas):
-            self._display.note("the log is executed instead, and those snapshots are moved to snapshots.unused")
+        if may_be_mended and not drops_log:
+            self._go_by_log(cluster)
         return msgspec.structs.replace(cluster, snapshots_doubted=True)
 
-    def _compare_last_snapshots(self, cluster: ClusterInfo) -> None:
+    def _go_by_log(self, cluster: ClusterInfo) -> None:
+        if sum(replica.retire_snapshots(cluster.versions[0].digest) for replica in self._directory.stopped(cluster)):
+            self._display.note("the log is executed instead, and those snapshots are moved to snapshots.unused")
+
+    def _where_parted(self, cluster: ClusterInfo) -> dict[str, str]:
         try:
-            self._differed = where_parted(self._directory.stopped(cluster), self._run.snapshot.ignore)
+            return where_parted(self._directory.stopped(cluster), self._run.snapshot.ignore)
         except (OutliveError, OSError) as error:  # a full disk is no reason not to start
             self._display.note(f"warning: the last snapshots can't be compared: {error}")
+            return {}
 
     async def run(self) -> int:
         """Run until stopped; returns the exit code."""

@@ -8,12 +8,16 @@ the export forgets shows in the answer to the next write, and a name that was ta
 success. Other data shows when both are *probed*: by a GET of the paths that were written to. No living copy is asked
 so, for some handlers take any method for a write.
 
+The one that was never restarted also has to come to the last snapshot's state. Nothing else checks that snapshot, and
+it may be wrong at all copies alike: a service that got SIGTERM with its sidecar may have closed its store already.
+
 No write is made up, and no stand-in gets one twice. The service could pass it on to the world outside.
 """
 
 from __future__ import annotations
 
 import asyncio
+import functools
 import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
@@ -21,10 +25,10 @@ from typing import NamedTuple
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered
 from outlive.replica.answers import is_lasting_refusal
-from outlive.replica.difference import Difference
+from outlive.replica.difference import CLOCK, Difference
 from outlive.replica.samples import place_of
 from outlive.replica.sessions import SessionTable
-from outlive.replica.stand_in import DrillReport, NotRestored, StandIn, not_taken_back
+from outlive.replica.stand_in import DrillReport, NotRestored, Replay, StandIn, like_living, not_taken_back
 from outlive.storage.snapshots import Snapshot
 from outlive.types import Command, Index
 from outlive.wire import decode_batch
@@ -61,21 +65,37 @@ async def cross_check(
         if not kinds:  # nothing to compare by, but the service may still refuse its own export
             await stand_in.carry_on(end)
             return DrillReport("passed")
-        first = await _differing(stand_in, start, end, log, kinds)
+        straight, first = await _differing(stand_in, start, end, log, kinds)
         # An answer that tells the time differs too, but not in the same way twice.
-        second = await _differing(stand_in, start, end, log, kinds) if first else {}
+        second = (await _differing(stand_in, start, end, log, kinds))[1] if first else {}
+        if lost := next((place for answers, place in first.items() if answers in second), None):
+            return not_taken_back(lost)
+        unlike = stand_in.between(straight.state, end) and await _unlike_log(stand_in, start, end, log)
     except NotRestored as error:
         return DrillReport("not_restored", str(error))
     except (OutliveError, OSError) as error:
         return DrillReport("unclear", str(error))
-    lost = next((place for answers, place in first.items() if answers in second), None)
-    return not_taken_back(lost) if lost else DrillReport("passed")
+    return DrillReport("unlike_log", str(unlike)) if unlike else DrillReport("passed")
+
+
+async def _unlike_log(
+    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered]
+) -> Difference | None:
+    """Return where `end` differs from what the log leads to, if there is no reason to doubt the replay instead."""
+    living = SessionTable.load(end.sessions()).outcomes()
+    replay_without = functools.partial(stand_in.carry_on, start, log, end)
+    replay = await like_living(replay_without, living, lambda state: stand_in.between(state, end))
+    place = stand_in.between(replay.state, end)
+    if place is None or place.cause == CLOCK or stand_in.misanswered(replay, living, log):
+        return None
+    by_chance = stand_in.between(replay.state, (await replay_without(replay.left_out)).state)
+    return None if by_chance or stand_in.between(end, (await stand_in.carry_on(end)).state) else place
 
 
 async def _differing(
     stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered], kinds: Sequence[Kind]
-) -> dict[object, Difference]:
-    """Return the requests that a restart changes, each by what was answered without it and with it."""
+) -> tuple[Replay, dict[object, Difference]]:
+    """Return the replay without a restart, and the requests that a restart changes, each by both of its answers."""
     probes = probes_for(kinds)
     try:
         straight = await stand_in.carry_on(start, log, end, probes=probes)
@@ -90,7 +110,7 @@ async def _differing(
     for head, expected, got in zip(probes, straight.probed, restarted.probed, strict=True):
         if expected and got and expected != got:
             found[head, expected, got] = place_of(head)
-    return found
+    return straight, found
 
 
 def kinds_of_writes(end: Snapshot, log: Sequence[Delivered]) -> list[Kind]:

@@ -68,8 +68,8 @@ INDEX_NOT_STORED = "the last command did not store its index, and a read may hav
 class DrillReport(msgspec.Struct, frozen=True):
     """What a drill found: the snapshot can be used, or can't, or equal commands led to another state."""
 
-    result: Literal["passed", "failed", "parted", "unclear", "not_restored"]
-    """Only a cross-check comes to the last: for a drill, that is one more way to fail."""
+    result: Literal["passed", "failed", "parted", "unclear", "not_restored", "unlike_log"]
+    """Only a cross-check comes to the last two. For a drill, those are ways to fail or to part."""
     why: str = ""
     """Why it failed, or why nothing follows from a difference."""
     difference: Difference | None = None
@@ -402,7 +402,7 @@ async def _compared(
         return not_taken_back(lost)
     misread = await _wrong_read(restored, lambda _: stand_in.carry_on(start))
     replay_without = functools.partial(stand_in.carry_on, start, log, end)
-    replay = await _like_living(replay_without, living, lambda state: stand_in.between(state, end))
+    replay = await like_living(replay_without, living, lambda state: stand_in.between(state, end))
     parted = stand_in.between(replay.state, end)
     misanswered = functools.partial(stand_in.misanswered, living=living, log=log)
     wrong_write = functools.partial(_wrong_write, replay, replay_without, living, misanswered)
@@ -431,7 +431,7 @@ def _excuse(replay: Replay, living: Mapping[Index, Outcome], start: Index, end: 
     return "" if replay.told_index == end else INDEX_NOT_STORED
 
 
-async def _like_living(
+async def like_living(
     replay_without: ReplayWithout, living: Mapping[Index, Outcome], differs: Callable[[Snapshot], Difference | None]
 ) -> Replay:
     """Return a replay in which no passing failure sets the state apart from the living copy's.
