@@ -142,16 +142,21 @@ def assert_runs(clusters: Clusters, command: tuple[str, ...], expected: list[str
     assert cluster.stop() == 0
 
 
-def test_a_last_snapshot_that_is_wrong_at_all_copies_gives_way_to_the_log(clusters: Clusters) -> None:
+def test_the_operator_chooses_between_a_last_snapshot_and_a_log_that_differ(clusters: Clusters) -> None:
     cluster = clusters.start((*ITEMS, "items"), *DIRECTORY)
     assert post(cluster, "one") == 201
     cluster.settled()
     for file in cluster.data_dir.glob("r*/app/*"):
         file.unlink()
     assert cluster.stop() == 0
-    cluster = clusters.start((*ITEMS, "items"), *DIRECTORY)
+    refused = Cluster((*ITEMS, "items"), cluster.directory, *DIRECTORY)
+    clusters.started.append(refused)
+    assert refused.process.wait(90) == 3
+    eventually(lambda: "the last snapshot and the log differ in items" in refused.log(), 5, "it says why")
+    cluster = clusters.start((*ITEMS, "items"), *DIRECTORY, "--trust", "snapshot")
+    assert (items(cluster), cluster.stop()) == ([], 0)
+    cluster = clusters.start((*ITEMS, "items"), *DIRECTORY, "--trust", "log")
     assert items(cluster) == ["one"]
-    assert "last snapshot is not what the log leads to" in cluster.log()
     assert cluster.stop() == 0
 
     (cluster.data_dir / "cluster.json").unlink()

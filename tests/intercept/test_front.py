@@ -448,6 +448,7 @@ async def test_private_paths_are_reached_by_no_disguise(target: bytes) -> None:
         ("/lamps", b"/lamps/1/restore", 200),
         ("/lamps", b"/real-estate;x", 200),
         ("/*/statements", b"/state/statements", 403),
+        ("/v1/*/restore", b"/v1/api/restore", 403),
         ("/*/state", b"/state/state", 403),
         ("/state/*", b"/state/lamp", 200),
         ("/lamps", b"/", 200),

@@ -14,6 +14,7 @@ from outlive.intercept.private import PrivatePath
         ("//api//./state;v=1?all", b"/api/state", True),
         ("/api/state", b"/apistate", True),
         ("/api/state", b"/apistate;x", True),
+        ("/v1.0/state", b"/v1.0state", True),
         ("/api/v1/state", b"/apiv1/state", True),
         ("/z%C3%A4hler", b"/z%E4hler", True),
         ("/?dump", b"/", True),

@@ -180,8 +180,11 @@ async def test_a_start_that_fails_says_nothing_of_the_export(checked: Checked) -
     assert (report.result, report.difference) == ("not_restored", None)
 
 
-@pytest.mark.parametrize(("state", "result"), [(b"{}", "passed"), (b"broken", "not_restored")])
-async def test_a_snapshot_is_restored_even_if_no_write_has_succeeded(
+WHOLE = b'{"orders": [{"what": "1", "id": 1}, {"what": "2", "id": 2}], "last_id": 2, "likes": 2, "used": []}'
+
+
+@pytest.mark.parametrize(("state", "result"), [(WHOLE, "passed"), (b"{}", "unlike_log"), (b"broken", "not_restored")])
+async def test_a_snapshot_is_checked_even_if_no_write_has_succeeded(
     checked: Checked, state: bytes, result: str
 ) -> None:
     checked.end = made(checked.store, 4, state, SessionTable().dump())

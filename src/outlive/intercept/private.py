@@ -35,11 +35,12 @@ class PrivatePath:
     """One such path."""
 
     def __init__(self, target: str) -> None:
-        path = "/" + _PARAMETERS.sub("", target).lstrip("/")
-        self._names = _names(posixpath.normpath(path).encode())
-        *prefix, last = map(re.escape, self._names[1:-1].decode().split("/"))
+        path = posixpath.normpath("/" + _PARAMETERS.sub("", target).lstrip("/")).encode()
+        self._names = _names(path)
+        *prefix, _ = map(re.escape, _decoded(path)[1:].decode().split("/"))
+        last = re.escape(self._names.split(b"/")[-2].decode())
         # With SCRIPT_NAME=/api, gunicorn takes /apistate for /api/state.
-        self._joined = re.compile(f"^/{'/?'.join([*prefix, last])}/".encode())
+        self._joined = re.compile(f"^/{'/?'.join([*prefix, last])}".encode())
         before = "".join(f"(?:{name})?" for name in prefix)
         self._last_name = re.compile(rf"[/\\]{before}\s*+{last}(?! *[\w-])")
 
@@ -49,13 +50,14 @@ class PrivatePath:
         if is_ambiguous(path):
             return _PRIVATE if any(map(self._last_name.search, _decodings(path))) else None
         private = self._names
-        names = self._joined.sub(lambda _: private, _names(path))
+        names = _names(self._joined.sub(lambda _: private[:-1] or b"/", _decoded(path)))
         if names == private:
             return _PRIVATE
         if private not in names and not private.endswith(names):
             return None
-        last = min(names, private, key=len).split(b"/")[-2]
-        by_wildcard = names.split(b"/").count(last) > _names(route.path.encode()).split(b"/").count(last)
+        common, opened = min(names, private, key=len), _names(route.path.encode())
+        last = common.split(b"/")[-2]
+        by_wildcard = common not in opened or names.split(b"/").count(last) > opened.split(b"/").count(last)
         return _SIMILAR if last and by_wildcard else None
 
 
@@ -67,6 +69,10 @@ def _decodings(path: bytes) -> set[str]:
     return texts | {_UNSEEN.sub("", text) for text in texts}
 
 
+def _decoded(path: bytes) -> bytes:
+    return fold_case(unquote_to_bytes(path))
+
+
 def _names(path: bytes) -> bytes:
     """Return `/api/state/` for `/API/state.json`."""
-    return _ENDING.sub(b"", fold_case(unquote_to_bytes(path))).removesuffix(b"/") + b"/"
+    return _ENDING.sub(b"", _decoded(path)).removesuffix(b"/") + b"/"

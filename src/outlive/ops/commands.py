@@ -45,7 +45,7 @@ from outlive.ops.options import (
     setting,
     settings,
 )
-from outlive.ops.rundir import RunDirectory
+from outlive.ops.rundir import RunDirectory, Trust
 from outlive.ops.sim_commands import sim
 from outlive.replica.letters import LACKS_STATE_PAGE
 from outlive.strict_toml import Sourced
@@ -187,6 +187,7 @@ def run(
     copy: Annotated[bool | None, setting("copy", "Copy the project even if it is large.", "Cluster")] = None,
     fresh: Annotated[bool, typer.Option("--fresh", help="Drop the log and state of earlier runs here first.")] = False,
     keep_log: Annotated[bool, typer.Option("--keep-log", help="Have a changed service execute the old log.")] = False,
+    trust: Annotated[Trust | None, typer.Option(help="What counts if the log and the last snapshot differ.")] = None,
     answers: Answers = None,
     call_seconds: CallSeconds = None,
     ignored_fields: IgnoredFields = None,
@@ -225,7 +226,7 @@ def run(
     console = view.console(color, talk=True)
     with view.Display(console, live=sys.stderr.isatty()) as display:
         directory = RunDirectory(config.data_directory(merged.run))
-        supervisor = Supervisor(merged.run, directory, display, fresh=fresh, keep_log=keep_log)
+        supervisor = Supervisor(merged.run, directory, display, fresh=fresh, keep_log=keep_log, trust=trust)
         code = asyncio.run(supervisor.run())
     if code:
         health_commands.tell_failures(merged.run)

@@ -17,7 +17,7 @@ from outlive.config import RunConfig, SidecarConfig, load_sidecar
 from outlive.durable import remove_tree
 from outlive.errors import IdentityRefused, Misuse, OutliveError
 from outlive.ops import drill
-from outlive.ops.version import Stopped
+from outlive.ops.version import Stopped, most_alike
 from outlive.replica.drill import WORK
 from outlive.replica.misread import Misread
 from outlive.replica.stand_in import DrillReport
@@ -32,8 +32,8 @@ STILL_CHECKING = (
     " - to go on without the check, press Ctrl-C and set snapshot.drill = false for one run"
 )
 UNLIKE_HINT = (
-    "look for what changes the state past the log: a read, a timer, a SIGTERM to the service, another program;"
-    " if that place holds no state, name it with --snapshot-ignore"
+    "if state was lost, as by a SIGTERM to the service or a deleted file, run the last version with --trust log; to"
+    " keep what a read, a timer or something outside has put there, add --trust snapshot"
 )
 CRASHED_HINT = "try again; to deploy without the check, set snapshot.drill = false for one run"
 
@@ -52,6 +52,8 @@ def check_snapshots(
         return None
     replica = max(takers, key=lambda one: one.held()[0].slot)
     try:
+        if drops_log:  # a deploy hands on what most have
+            replica, _ = most_alike([one for one in takers if one.held()[0].index == replica.held()[0].index], ignored)
         if (config := _last_config(replica, version)) is None:
             return None
         note("checking the last snapshot against the log")
@@ -68,7 +70,7 @@ def check_snapshots(
     elif report.result == "not_restored":
         note(f"warning: the version that ran last can't take its snapshots back: {report.why}")
     elif report.result == "unlike_log":
-        note(f"warning: {replica.name}'s last snapshot is not what the log leads to, in {report.why} - {UNLIKE_HINT}")
+        note(f"warning: {replica.name}'s last snapshot is not what the log leads to, in {report.why}")
     elif report.result == "failed" and drops_log:
         what = f"the last snapshot could not be checked, and a deploy keeps nothing else: {report.why}"
         raise IdentityRefused(f"{what} - {replica.directory / JOB}.log", CRASHED_HINT)

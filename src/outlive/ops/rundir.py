@@ -22,7 +22,7 @@ import shutil
 import uuid
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import IO
+from typing import IO, Literal
 
 import msgspec
 import psutil
@@ -50,6 +50,8 @@ from outlive.storage.room import drop_ballast
 from outlive.types import ReplicaId
 
 LOCK_NAME = "lock"
+Trust = Literal["log", "snapshot"]
+"""Which of the two a run goes by where they differ."""
 CLUSTER_NAME = "cluster.json"
 KILL_SECONDS_MAX = 2.0
 STARTING_HINT = "try again once it has printed its addresses; the check of a snapshot may take a while"

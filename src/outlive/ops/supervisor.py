@@ -24,19 +24,19 @@ import msgspec
 
 from outlive import limits
 from outlive.config import RunConfig, SidecarConfig
-from outlive.errors import Misuse, OutliveError
+from outlive.errors import IdentityRefused, Misuse, OutliveError
 from outlive.files.own import claim, refuse_without_room
 from outlive.intercept.server import HttpServer
 from outlive.ops import client, layout, ports
 from outlive.ops.changes import Changes
 from outlive.ops.child import FINAL_CODES, Child
 from outlive.ops.control import Control
-from outlive.ops.cross_check import check_snapshots, unchecked
+from outlive.ops.cross_check import UNLIKE_HINT, check_snapshots, unchecked
 from outlive.ops.layout import files_directory, refuse_missing_program
 from outlive.ops.mounts import HOME, OWN, may_mount
 from outlive.ops.ports import HOST, PortPlan, ReplicaPorts
 from outlive.ops.project import Project
-from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo
+from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo, Trust
 from outlive.ops.version import Version, keep_file_times, replace_project, where_parted
 from outlive.ops.view import Display, snapshots_may_lack_state
 from outlive.ops.waiting import Waiting
@@ -62,10 +62,12 @@ class Supervisor:
         *,
         fresh: bool = False,
         keep_log: bool = False,
+        trust: Trust | None = None,
     ) -> None:
         """Claim the directory and the ports; raises IdentityRefused, StorageBroken, NetworkRefused or Misuse.
 
         With `fresh` the log of earlier runs is dropped, with `keep_log` it is executed by a changed service, too.
+        `trust` says which counts if the last snapshot is not what the log leads to.
         """
         refuse_missing_program(run.command)
         directory.claim()
@@ -86,7 +88,7 @@ class Supervisor:
         layout.refuse_unreached_files(run, self._project, may_mount=may_mount())
         draft = directory.project.with_suffix(".new")  # a run that is refused leaves the files of the one before
         version = Version(run.command, self._project.copy(draft))
-        self._run, self._directory, self._display = run, directory, display
+        self._run, self._directory, self._display, self._trust = run, directory, display, trust
         self._differed: dict[str, str] = {}
         """By name, the copies that had parted when this run began, and where."""
         self._unchecked = ""
@@ -157,14 +159,25 @@ class Supervisor:
         replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
         report = check_snapshots(replicas, last, self._run, self._display.note, drops_log=drops_log)
         self._unchecked = unchecked(report)
-        if report is not None and report.result == "unlike_log" and not self._where_parted(cluster):
-            self._go_by_log(cluster)  # if they have parted, the others may be right, and the user hears who differs
+        if report is not None and report.result == "unlike_log":
+            self._choose_log_or_snapshot(cluster, report.why, drops_log=drops_log)
         if report is None or report.result != "not_restored":
             return cluster
         may_be_mended = cluster.versions != [version] or cluster.restore_settings != _restore_settings(self._run)
         if may_be_mended and not drops_log:
             self._go_by_log(cluster)
         return msgspec.structs.replace(cluster, snapshots_doubted=True)
+
+    def _choose_log_or_snapshot(self, cluster: ClusterInfo, place: str, *, drops_log: bool) -> None:
+        """Raise IdentityRefused unless the user has chosen. Either may be the only one that holds an answered write.
+
+        Copies that have parted go on as they are, with a warning. A deploy would give all of them this snapshot.
+        """
+        if self._trust == "log":
+            self._go_by_log(cluster)
+        elif self._trust is None and (drops_log or not self._where_parted(cluster)):
+            what = f"the last snapshot and the log differ in {place} - {self._directory.path}"
+            raise IdentityRefused(what, UNLIKE_HINT)
 
     def _go_by_log(self, cluster: ClusterInfo) -> None:
         if sum(replica.retire_snapshots(cluster.versions[0].digest) for replica in self._directory.stopped(cluster)):

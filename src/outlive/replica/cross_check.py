@@ -62,9 +62,8 @@ async def cross_check(
     try:
         kinds = kinds_of_writes(end, log)
         await asyncio.to_thread(stand_in.find_nothing)
-        if not kinds:  # nothing to compare by, but the service may still refuse its own export
+        if not kinds:  # no write has succeeded, but the service may still refuse its own export
             await stand_in.carry_on(end)
-            return DrillReport("passed")
         straight, first = await _differing(stand_in, start, end, log, kinds)
         # An answer that tells the time differs too, but not in the same way twice.
         second = (await _differing(stand_in, start, end, log, kinds))[1] if first else {}
@@ -81,15 +80,24 @@ async def cross_check(
 async def _unlike_log(
     stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered]
 ) -> Difference | None:
-    """Return where `end` differs from what the log leads to, if there is no reason to doubt the replay instead."""
+    """Return where `end` differs from what the log leads to. Raises Misbehaviour if no replay can tell.
+
+    A place does not count if it holds another time, differs between two replays, or is put right by a restore.
+    """
     living = SessionTable.load(end.sessions()).outcomes()
     replay_without = functools.partial(stand_in.carry_on, start, log, end)
     replay = await like_living(replay_without, living, lambda state: stand_in.between(state, end))
-    place = stand_in.between(replay.state, end)
-    if place is None or place.cause == CLOCK or stand_in.misanswered(replay, living, log):
+    places = [place for place in stand_in.all_between(replay.state, end) if place.only_in or place.cause != CLOCK]
+    if not places or stand_in.misanswered(replay, living, log):
         return None
-    by_chance = stand_in.between(replay.state, (await replay_without(replay.left_out)).state)
-    return None if by_chance or stand_in.between(end, (await stand_in.carry_on(end)).state) else place
+    if replay.left_out:
+        raise Misbehaviour(f"it differs in {places[0]}, but a request that had failed may have left that")
+    again, restored = await replay_without(replay.left_out), await stand_in.carry_on(end)
+    by_chance = {*map(str, stand_in.all_between(replay.state, again.state))}
+    lasting = stand_in.all_between(replay.state, restored.state)
+    if not any(str(place) not in by_chance for place in lasting):
+        return None
+    return next((place for place in places if str(place) not in by_chance), None)
 
 
 async def _differing(

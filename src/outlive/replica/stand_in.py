@@ -36,7 +36,7 @@ from outlive.ordering import Delivered, OrderingStatus
 from outlive.replica.answers import AnswerDigest, is_lasting_refusal, makes_good, without_fields
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applied, Applier
 from outlive.replica.broken_off import is_broken_off, service_status
-from outlive.replica.difference import DAMAGE, Difference, first_difference
+from outlive.replica.difference import DAMAGE, Difference, first_difference, gravest_differences
 from outlive.replica.drivers import StateDriver
 from outlive.replica.letters import MISSING_STATE, request_line
 from outlive.replica.majority import Majority
@@ -198,6 +198,10 @@ class StandIn:
     def between(self, one: Snapshot, other: Snapshot) -> Difference | None:
         """Return the first place in which the service's states in two snapshots differ."""
         return first_difference(one, other, self.room(), self._ignored)
+
+    def all_between(self, one: Snapshot, other: Snapshot) -> list[Difference]:
+        """Return all such places, first those that `other` lacks."""
+        return gravest_differences(one, other, self.room(), self._ignored)
 
     def misanswered(
         self, replay: Replay, living: Mapping[Index, Outcome], log: Sequence[Delivered]
