@@ -155,6 +155,10 @@ def test_the_operator_chooses_between_a_last_snapshot_and_a_log_that_differ(clus
     eventually(lambda: "the last snapshot and the log differ in items" in refused.log(), 5, "it says why")
     cluster = clusters.start((*ITEMS, "items"), *DIRECTORY, "--trust", "snapshot")
     assert (items(cluster), cluster.stop()) == ([], 0)
+    deploy = Cluster((*ITEMS, "other"), cluster.directory, *DIRECTORY, "--trust", "log")
+    clusters.started.append(deploy)
+    assert deploy.process.wait(30) == 2
+    assert not [*cluster.data_dir.glob("r*/data/snapshots.unused")]
     cluster = clusters.start((*ITEMS, "items"), *DIRECTORY, "--trust", "log")
     assert items(cluster) == ["one"]
     assert cluster.stop() == 0
@@ -164,3 +168,14 @@ def test_the_operator_chooses_between_a_last_snapshot_and_a_log_that_differ(clus
     clusters.started.append(refused)
     assert refused.process.wait(30) == 3
     eventually(lambda: "cluster.json is gone" in refused.log(), 5, "it says why")
+
+
+def test_a_snapshot_that_was_trusted_is_not_questioned_after_the_next(clusters: Clusters) -> None:
+    command, options = (*ITEMS, "items"), (*DIRECTORY, "--replicas", "1")
+    cluster = clusters.start(command, *options)
+    assert post(cluster, "one") == 201
+    (cluster.data_dir / "r1" / "app" / "items").write_text('["mended"]')
+    assert cluster.stop() == 0
+    cluster = clusters.start(command, *options, "--trust", "snapshot")
+    assert (post(cluster, "two"), cluster.stop()) == (201, 0)
+    assert items(clusters.start(command, *options)) == ["mended", "two"]

@@ -20,7 +20,7 @@ def pytest_asyncio_loop_factories(
     config: pytest.Config, item: pytest.Item
 ) -> Mapping[str, Callable[[], asyncio.AbstractEventLoop]]:
     """Tunnels and resets are tested on both loops: those differ in what a transport allows once it is closing."""
-    both = item.path.name in ("test_relay.py", "test_tunnels.py", "test_upstream_resets.py")
+    both = item.path.name in ("test_relay.py", "test_tunnels.py", "test_calls.py")
     return {**ASYNCIO, "uvloop": uvloop.new_event_loop} if both else ASYNCIO
 
 

@@ -187,7 +187,7 @@ def run(
     copy: Annotated[bool | None, setting("copy", "Copy the project even if it is large.", "Cluster")] = None,
     fresh: Annotated[bool, typer.Option("--fresh", help="Drop the log and state of earlier runs here first.")] = False,
     keep_log: Annotated[bool, typer.Option("--keep-log", help="Have a changed service execute the old log.")] = False,
-    trust: Annotated[Trust | None, typer.Option(help="What counts if the log and the last snapshot differ.")] = None,
+    trust: Annotated[Trust | None, typer.Option(help="Go by the log, or by a snapshot that differs from it.")] = None,
     answers: Answers = None,
     call_seconds: CallSeconds = None,
     ignored_fields: IgnoredFields = None,

@@ -33,7 +33,8 @@ STILL_CHECKING = (
 )
 UNLIKE_HINT = (
     "if state was lost, as by a SIGTERM to the service or a deleted file, run the last version with --trust log; to"
-    " keep what a read, a timer or something outside has put there, add --trust snapshot"
+    " keep what a read, a timer or another environment has put there, add --trust snapshot; if it means nothing, name"
+    " it with --snapshot-ignore"
 )
 CRASHED_HINT = "try again; to deploy without the check, set snapshot.drill = false for one run"
 

@@ -162,7 +162,7 @@ class RunDirectory:
         """
         known = self.known_cluster()
         if known is None and any(self.path.glob(f"r[0-9]*/data/{MARKER_NAME}")):
-            hint = "put that file back; to start empty, give another --data-dir"
+            hint = "put that file back; to start empty, give another --data-dir: --fresh deletes nothing without it"
             raise IdentityRefused(f"replicas have data here, but {CLUSTER_NAME} is gone - {self.path}", hint)
         if known is None or known.storage == "memory" or fresh:
             if known:

@@ -136,6 +136,10 @@ class Supervisor:
             driver = "directory" if run.state == "directory" else run.snapshot.driver
             drops_log = not keep_log and cluster.versions[:1] != [version]
             directory.refuse_other_driver(cluster, driver, drops_log=drops_log)
+            if cluster.versions and self._trust == "log":
+                if drops_log:
+                    raise Misuse("--trust log, and a deploy drops the log", "first run the last version with that flag")
+                self._go_by_log(cluster)
             if cluster.versions and driver != "none" and run.snapshot.drill:
                 cluster = self._cross_check(cluster, version, drops_log=drops_log)
                 if not drops_log:  # a deploy makes them equal, and says so
@@ -160,7 +164,7 @@ class Supervisor:
         report = check_snapshots(replicas, last, self._run, self._display.note, drops_log=drops_log)
         self._unchecked = unchecked(report)
         if report is not None and report.result == "unlike_log":
-            self._choose_log_or_snapshot(cluster, report.why, drops_log=drops_log)
+            self._refuse_unlike_log(cluster, report.why, drops_log=drops_log)
         if report is None or report.result != "not_restored":
             return cluster
         may_be_mended = cluster.versions != [version] or cluster.restore_settings != _restore_settings(self._run)
@@ -168,14 +172,12 @@ class Supervisor:
             self._go_by_log(cluster)
         return msgspec.structs.replace(cluster, snapshots_doubted=True)
 
-    def _choose_log_or_snapshot(self, cluster: ClusterInfo, place: str, *, drops_log: bool) -> None:
+    def _refuse_unlike_log(self, cluster: ClusterInfo, place: str, *, drops_log: bool) -> None:
         """Raise IdentityRefused unless the user has chosen. Either may be the only one that holds an answered write.
 
         Copies that have parted go on as they are, with a warning. A deploy would give all of them this snapshot.
         """
-        if self._trust == "log":
-            self._go_by_log(cluster)
-        elif self._trust is None and (drops_log or not self._where_parted(cluster)):
+        if self._trust is None and (drops_log or not self._where_parted(cluster)):
             what = f"the last snapshot and the log differ in {place} - {self._directory.path}"
             raise IdentityRefused(what, UNLIKE_HINT)
 

@@ -17,6 +17,7 @@ No write is made up, and no stand-in gets one twice. The service could pass it o
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import re
 from collections.abc import Iterator, Sequence
@@ -56,9 +57,13 @@ class Kind(NamedTuple):
 
 
 async def cross_check(
-    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered]
+    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered], between: Snapshot | None = None
 ) -> DrillReport:
-    """Check the export of a service that executes `log` from `start`, or from the beginning, up to `end`."""
+    """Check the export of a service that executes `log` from `start`, or from the beginning, up to `end`.
+
+    `between` is the last snapshot on that way. The copies may have started from it, with another version's defaults or
+    on an operator's word. So it is enough if that one leads to `end`.
+    """
     try:
         kinds = kinds_of_writes(end, log)
         await asyncio.to_thread(stand_in.find_nothing)
@@ -70,6 +75,9 @@ async def cross_check(
         if lost := next((place for answers, place in first.items() if answers in second), None):
             return not_taken_back(lost)
         unlike = stand_in.between(straight.state, end) and await _unlike_log(stand_in, start, end, log)
+        if unlike and between is not None:
+            with contextlib.suppress(Misbehaviour):  # then the first finding stands
+                unlike = await _unlike_log(stand_in, between, end, [one for one in log if one.point > between.slot])
     except NotRestored as error:
         return DrillReport("not_restored", str(error))
     except (OutliveError, OSError) as error:
@@ -82,12 +90,12 @@ async def _unlike_log(
 ) -> Difference | None:
     """Return where `end` differs from what the log leads to. Raises Misbehaviour if no replay can tell.
 
-    A place does not count if it holds another time, differs between two replays, or is put right by a restore.
+    A place does not count if it differs between two replays, and none does if a restore puts all right.
     """
     living = SessionTable.load(end.sessions()).outcomes()
     replay_without = functools.partial(stand_in.carry_on, start, log, end)
     replay = await like_living(replay_without, living, lambda state: stand_in.between(state, end))
-    places = [place for place in stand_in.all_between(replay.state, end) if place.only_in or place.cause != CLOCK]
+    places = stand_in.all_between(replay.state, end)
     if not places or stand_in.misanswered(replay, living, log):
         return None
     if replay.left_out:
@@ -95,9 +103,12 @@ async def _unlike_log(
     again, restored = await replay_without(replay.left_out), await stand_in.carry_on(end)
     by_chance = {*map(str, stand_in.all_between(replay.state, again.state))}
     lasting = stand_in.all_between(replay.state, restored.state)
-    if not any(str(place) not in by_chance for place in lasting):
+    places = [place for place in places if str(place) not in by_chance]
+    if not places or {*map(str, lasting)} <= by_chance:
         return None
-    return next((place for place in places if str(place) not in by_chance), None)
+    if certain := [place for place in places if place.only_in or place.is_in_bytes or place.cause != CLOCK]:
+        return certain[0]
+    raise Misbehaviour(f"it differs in {places[0]}, but that may go by the clock")
 
 
 async def _differing(
