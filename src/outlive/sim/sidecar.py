@@ -106,7 +106,8 @@ class Sidecar:
         """
         rulings, halt = self.copy.majority.rulings, self.copy.applier.sessions.halt
         if halt is not None:
-            self._machine.world.faults.is_chance_mended |= halt.differing == IN_A_REPLAY
+            dropped_in_vain = any(map(rulings.of, rulings.retrials))
+            self._machine.world.faults.is_chance_mended |= dropped_in_vain or halt.differing == IN_A_REPLAY
             rulings.tell(Resume(halt.index))
         if rulings.undecided:
             rulings.tell(SetAside(rulings.undecided, has_retrial=True))
