@@ -44,21 +44,27 @@ class Shop(TinyService):
         self.state: dict[str, Any] = {}
 
     async def start(self) -> None:
-        self.state = {"orders": [], "last_id": 0, "likes": 0, "used": []}
+        self.empty()
         await super().start()
 
+    def empty(self) -> None:
+        self.state = {"orders": [], "last_id": 0, "likes": 0, "used": []}
+
     async def serve(self, request: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(http(*self.execute(request.line, request.body)))
+
+    def execute(self, line: str, body: bytes = b"") -> tuple[bytes, int, bytes]:
         state, said, status, fields = self.state, None, 200, b""
-        match request.line.split()[:2]:
+        match line.split()[:2]:
             case "GET", "/snapshot":
                 said = json.loads(json.dumps({k: v for k, v in state.items() if k not in self.forgets}, sort_keys=True))
-            case "PUT", "/snapshot" if request.body == b"broken":
+            case "PUT", "/snapshot" if body == b"broken":
                 status = 500
             case "PUT", "/snapshot":
-                state.update(json.loads(request.body))
+                state.update(json.loads(body))
             case "POST", "/orders":
                 state["last_id"] += 1
-                state["orders"].append({"what": request.body.decode(), "id": state["last_id"]})
+                state["orders"].append({"what": body.decode(), "id": state["last_id"]})
             case "POST", path if path.startswith("/coupons/"):
                 status = 409 if path in state["used"] else 200
                 state["used"].append(path)
@@ -76,7 +82,7 @@ class Shop(TinyService):
                 said = [state["orders"], next(self.clock)]
             case "GET", "/orders/2":
                 said = state["likes"]
-        writer.write(http(json.dumps(said).encode(), status, fields))
+        return json.dumps(said).encode(), status, fields
 
 
 class Checked:
@@ -93,15 +99,27 @@ class Checked:
             sessions.store(index, one, Outcome(400 if index == refused else 200, b"", b""))
         self.log = [Delivered(index, index, batch_of(one)) for index, one in enumerate(commands, 1)]
         self.store = SnapshotStore(directory / "given", CLUSTER)
-        self.end = made(self.store, len(commands) - 1, b"{}", sessions.dump())
+        self._executed, self._sessions = commands[:-1], sessions
 
-    async def report(self, *ignored: str, start: Snapshot | None = None) -> DrillReport:
+    def snapshot(self) -> Snapshot:
+        """As a living copy would have taken it."""
+        living = Shop()
+        living.empty()
+        living.forgets = self.shop.forgets
+        for one in self._executed:
+            living.execute(one.head.decode(), one.body)
+        return made(self.store, len(self._executed), living.execute("GET /snapshot")[0], self._sessions.dump())
+
+    async def report(
+        self, *ignored: str, start: Snapshot | None = None, between: Snapshot | None = None, end: Snapshot | None = None
+    ) -> DrillReport:
         address, work = self.shop.address, self.directory / str(len(self.process.lives))
         driver, samples = HttpDriver(address, "/snapshot", "/snapshot"), Samples(address, ignored)
         stand_in = StandIn(
             work, self.process, driver, samples, CopyOptions(CLUSTER, ALONE, address, work, HttpLimits())
         )
-        return await cross_check(stand_in, start, self.end, self.log[start.slot if start else 0 :])
+        log = self.log[start.slot if start else 0 :]
+        return await cross_check(stand_in, start, end or self.snapshot(), log, between)
 
 
 @pytest.fixture
@@ -110,8 +128,6 @@ def checked(tmp_path: Path) -> Checked:
 
 
 async def test_a_whole_export_passes_whatever_the_order_of_its_keys(checked: Checked) -> None:
-    state = {"orders": [{"what": "1", "id": 1}, {"what": "2", "id": 2}], "last_id": 2, "likes": 3, "used": []}
-    checked.end = made(checked.store, 5, json.dumps(state).encode(), checked.end.sessions())
     assert await checked.report() == DrillReport("passed")
     writes = [[body for body in life if body.isdigit()] for life in checked.process.lives]
     assert writes == [[b"1", b"2", b"3", b"4", b"5"], [b"1"], [b"2", b"3"], [b"4", b"5"], []]
@@ -187,12 +203,35 @@ WHOLE = b'{"orders": [{"what": "1", "id": 1}, {"what": "2", "id": 2}], "last_id"
 async def test_a_snapshot_is_checked_even_if_no_write_has_succeeded(
     checked: Checked, state: bytes, result: str
 ) -> None:
-    checked.end = made(checked.store, 4, state, SessionTable().dump())
-    assert (await checked.report()).result == result
+    assert (await checked.report(end=made(checked.store, 4, state, SessionTable().dump()))).result == result
+
+
+@pytest.mark.parametrize(
+    ("answered", "result"), [(2, "unlike_log"), (8, "unlike_log"), (5, "unclear")], ids=["the log", "between", "none"]
+)
+async def test_a_replay_that_answers_wrongly_vouches_for_no_snapshot(
+    tmp_path: Path, answered: int, result: str
+) -> None:
+    """The cases are named after the start from which the second ticket gets the number that its client heard."""
+    checked, sessions = Checked(tmp_path, [b"/tickets"] * 3), SessionTable()
+    sessions.store(2, command(2), Outcome(200, b"Location: /tickets/%d\r\n" % answered, b"null"))
+    between, end = made(checked.store, 1, b'{"last_id": 7}'), made(checked.store, 2, b"{}", sessions.dump())
+    assert (await checked.report(between=between, end=end)).result == result
+
+
+@pytest.mark.parametrize(
+    ("kept", "result"), [({"at": "2026-01-01T10:00:07Z"}, "unclear"), ({}, "unlike_log")], ids=["other", "lost"]
+)
+async def test_another_date_may_be_a_clock_but_a_lost_one_is_not(
+    checked: Checked, kept: dict[str, str], result: str
+) -> None:
+    start = made(checked.store, 3, json.dumps(json.loads(WHOLE) | {"likes": 1, "at": "2026-01-01T10:00:00Z"}).encode())
+    end = made(checked.store, 4, json.dumps(json.loads(WHOLE) | kept).encode(), SessionTable().dump())
+    assert (await checked.report(start=start, end=end)).result == result
 
 
 async def test_the_paths_of_writes_that_succeeded_are_read_with_their_login(checked: Checked) -> None:
-    kinds = kinds_of_writes(checked.end, checked.log)
+    kinds = kinds_of_writes(checked.snapshot(), checked.log)
     paths = (b"/orders", b"/orders/2/like", b"/orders/2")
     assert probes_for(kinds) == [b"GET %b HTTP/1.1\r\nHost: shop\r\nCookie: me\r\n" % path for path in paths]
     assert restarts_for(kinds) == [1, 3]

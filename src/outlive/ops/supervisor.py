@@ -67,7 +67,7 @@ class Supervisor:
         """Claim the directory and the ports; raises IdentityRefused, StorageBroken, NetworkRefused or Misuse.
 
         With `fresh` the log of earlier runs is dropped, with `keep_log` it is executed by a changed service, too.
-        `trust` says which counts if the last snapshot is not what the log leads to.
+        `trust` "log" puts the last snapshots aside, and "snapshot" goes on from them even if the log leads elsewhere.
         """
         refuse_missing_program(run.command)
         directory.claim()
@@ -146,7 +146,8 @@ class Supervisor:
                     self._differed = self._where_parted(cluster)
         cluster = directory.admit(cluster, version, keep_log=keep_log, ignored=ignored, contract=contract)
         if cluster.left_at is not None:
-            note(f"this data was left at a deploy, and lacks whatever was written in {directory.path.parent} since")
+            lacks = f"whatever was written in {directory.path.parent} since, or in another before-N"
+            note(f"this data was left at a deploy, and lacks {lacks}")
         if directory.kept is not None:
             note(f"another version goes on; the one before can be run with --data-dir {directory.kept}")
         if directory.kept_earlier is not None:
@@ -177,13 +178,15 @@ class Supervisor:
 
         Copies that have parted go on as they are, with a warning. A deploy would give all of them this snapshot.
         """
-        if self._trust is None and (drops_log or not self._where_parted(cluster)):
+        if self._trust != "snapshot" and (drops_log or not self._where_parted(cluster)):
             what = f"the last snapshot and the log differ in {place} - {self._directory.path}"
             raise IdentityRefused(what, UNLIKE_HINT)
 
     def _go_by_log(self, cluster: ClusterInfo) -> None:
         if sum(replica.retire_snapshots(cluster.versions[0].digest) for replica in self._directory.stopped(cluster)):
             self._display.note("the log is executed instead, and those snapshots are moved to snapshots.unused")
+        elif self._trust == "log":
+            self._display.note("warning: --trust log changes nothing: the log can stand in for none of the snapshots")
 
     def _where_parted(self, cluster: ClusterInfo) -> dict[str, str]:
         try:

@@ -17,7 +17,6 @@ No write is made up, and no stand-in gets one twice. The service could pass it o
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import functools
 import re
 from collections.abc import Iterator, Sequence
@@ -74,15 +73,31 @@ async def cross_check(
         second = (await _differing(stand_in, start, end, log, kinds))[1] if first else {}
         if lost := next((place for answers, place in first.items() if answers in second), None):
             return not_taken_back(lost)
-        unlike = stand_in.between(straight.state, end) and await _unlike_log(stand_in, start, end, log)
-        if unlike and between is not None:
-            with contextlib.suppress(Misbehaviour):  # then the first finding stands
-                unlike = await _unlike_log(stand_in, between, end, [one for one in log if one.point > between.slot])
+        starts = [start] if between is None else [between, start]
+        unlike = stand_in.between(straight.state, end) and await _unlike_all(stand_in, starts, end, log)
     except NotRestored as error:
         return DrillReport("not_restored", str(error))
     except (OutliveError, OSError) as error:
         return DrillReport("unclear", str(error))
     return DrillReport("unlike_log", str(unlike)) if unlike else DrillReport("passed")
+
+
+async def _unlike_all(
+    stand_in: StandIn, starts: Sequence[Snapshot | None], end: Snapshot, log: Sequence[Delivered]
+) -> Difference | None:
+    """Return where `end` differs, unless one of the starts leads to it. Raises Misbehaviour if none can tell."""
+    places, unclear = [], []
+    for start in starts:
+        rest = [entry for entry in log if start is None or entry.point > start.slot]
+        try:
+            if (place := await _unlike_log(stand_in, start, end, rest)) is None:
+                return None
+            places.append(place)
+        except Misbehaviour as error:
+            unclear.append(error)
+    if not places:
+        raise unclear[-1]
+    return places[0]
 
 
 async def _unlike_log(
@@ -96,8 +111,10 @@ async def _unlike_log(
     replay_without = functools.partial(stand_in.carry_on, start, log, end)
     replay = await like_living(replay_without, living, lambda state: stand_in.between(state, end))
     places = stand_in.all_between(replay.state, end)
-    if not places or stand_in.misanswered(replay, living, log):
+    if not places:
         return None
+    if stand_in.misanswered(replay, living, log):
+        raise Misbehaviour(f"it differs in {places[0]}, but the replay also gave other answers than the copies")
     if replay.left_out:
         raise Misbehaviour(f"it differs in {places[0]}, but a request that had failed may have left that")
     again, restored = await replay_without(replay.left_out), await stand_in.carry_on(end)
