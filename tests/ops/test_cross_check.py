@@ -21,6 +21,7 @@ from outlive.intercept.policy import Mode
 from outlive.ops import compose, cross_check
 from outlive.ops.version import Stopped
 from outlive.replica.sessions import SessionTable
+from outlive.replica.stand_in import DrillReport
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
 from outlive.strict_toml import dump
@@ -161,3 +162,23 @@ def test_a_check_that_crashes_stops_a_deploy_and_no_other_run(
     assert "could not be checked against the log" in note
     with pytest.raises(IdentityRefused, match="a deploy keeps nothing else"):
         cross_check.check_snapshots([replica], "one", RunConfig(), print, drops_log=True)
+
+
+def test_a_run_without_drills_does_not_turn_off_the_check_of_the_next(tmp_path: Path) -> None:
+    (note,) = notes_on(left(tmp_path, snapshot=SnapshotConfig(driver="http", drill=False)))
+    assert "leave state out" in note
+
+
+def test_a_damaged_snapshot_does_not_keep_the_others_from_being_checked(tmp_path: Path) -> None:
+    for name in "ab":
+        (tmp_path / name).mkdir()
+    damaged, sound = left(tmp_path / "a"), left(tmp_path / "b")
+    with damaged.held()[0].path.open("r+b") as file:
+        file.write(b"??")
+    assert (report := cross_check.check_snapshots([damaged, sound], "one", RunConfig(), print))
+    assert report.difference
+
+
+def test_a_restore_that_fails_leaves_a_warning_for_the_whole_run() -> None:
+    """The copies may take the last snapshot all the same, if it is smaller than the one that failed."""
+    assert "413" in cross_check.unchecked(DrillReport("not_restored", "413"))

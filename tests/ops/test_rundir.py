@@ -14,7 +14,7 @@ from tests.storage.spoiling import BALLOT, value
 from outlive.consensus.core import Persist
 from outlive.errors import IdentityRefused, Misuse, NetworkRefused, StorageBroken
 from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo
-from outlive.ops.version import Stopped, Version
+from outlive.ops.version import Stopped, Version, go_by_log
 from outlive.replica.difference import Difference
 from outlive.replica.misread import Misread
 from outlive.replica.samples import ANSWER
@@ -347,8 +347,26 @@ def test_only_snapshots_that_the_log_can_stand_in_for_are_retired(
     snapshots.proven_slot, snapshots.in_drill = 0, 1
     for slot in {max(log_start, 2), 3}:
         made(snapshots, slot, cluster=cluster.cluster, version="two")
-    assert replica.retire_snapshots("two") == (log_start < 3)
+    assert go_by_log([replica], "two") == (log_start < 3)
     assert [snapshot.slot for snapshot in replica.held()] == kept
+
+
+@pytest.mark.parametrize("cut", [0, 2])
+def test_all_replicas_go_by_the_log_from_one_place_whichever_version_took_their_snapshots(
+    tmp_path: Path, cut: int
+) -> None:
+    directory = RunDirectory(tmp_path)
+    replicas = directory.stopped(cluster := directory.cluster(2, "sync", "paxos"))
+    for replica, start in zip(replicas, (0, cut), strict=True):
+        with closing(LmdbStore(*replica)) as store:
+            store.commit([Persist(1, BALLOT, [(slot, value(slot)) for slot in (1, 2, 3)], 3)])
+            store.commit([Persist(2, BALLOT, (), 3, None, Base(start, start, BALLOT) if start else None)])
+        snapshots = SnapshotStore(replica.directory / "snapshots", cluster.cluster)
+        for slot in (start or 1, 3):
+            made(snapshots, slot, cluster=cluster.cluster, version=str(slot))
+    assert go_by_log(replicas)
+    assert [max((one.slot for one in replica.held()), default=0) for replica in replicas] == [cut, cut]
+    assert not go_by_log(replicas)
 
 
 @pytest.mark.parametrize("mended", [False, True])

@@ -260,5 +260,5 @@ def test_an_answered_command_that_ends_the_service_later_is_not_called_undecided
 def test_status_repeats_that_the_cross_check_came_to_no_result() -> None:
     why = unchecked(DrillReport("unclear", "that takes more than 30 s"))
     assert view.doubts([READY | {"unchecked": why}] * 3) == [why]
-    assert "check its data" in why
+    assert "check the data" in why
     assert view.doubts([READY | {"unchecked": unchecked(DrillReport("passed"))}]) == []

@@ -41,6 +41,7 @@ class Shop(TinyService):
         self.answer = self.serve
         self.forgets: tuple[str, ...] = ()
         self.clock: Iterator[int] = itertools.repeat(0)
+        self.body_bytes_max = 1000
         self.state: dict[str, Any] = {}
 
     async def start(self) -> None:
@@ -58,7 +59,7 @@ class Shop(TinyService):
         match line.split()[:2]:
             case "GET", "/snapshot":
                 said = json.loads(json.dumps({k: v for k, v in state.items() if k not in self.forgets}, sort_keys=True))
-            case "PUT", "/snapshot" if body == b"broken":
+            case "PUT", "/snapshot" if body == b"broken" or len(body) > self.body_bytes_max:
                 status = 500
             case "PUT", "/snapshot":
                 state.update(json.loads(body))
@@ -240,3 +241,9 @@ async def test_the_paths_of_writes_that_succeeded_are_read_with_their_login(chec
 def test_the_latest_posts_get_the_restarts() -> None:
     post, put = (msgspec.structs.replace(command(1), method=method) for method in (b"POST", b"PUT"))
     assert restarts_for([Kind(post, 0, 1), Kind(post, 2, 3), Kind(post, 4, 5), Kind(put, 6, 7)]) == [3, 5]
+
+
+async def test_an_emptied_snapshot_is_found_though_a_full_one_is_too_large_to_restore(checked: Checked) -> None:
+    checked.shop.body_bytes_max, sessions = 10, SessionTable()
+    sessions.store(1, command(1), Outcome(200, b"", b"null"))
+    assert (await checked.report(end=made(checked.store, 2, b"{}", sessions.dump()))).result == "unlike_log"

@@ -17,7 +17,7 @@ from outlive.config import RunConfig, SidecarConfig, load_sidecar
 from outlive.durable import remove_tree
 from outlive.errors import IdentityRefused, Misuse, OutliveError
 from outlive.ops import drill
-from outlive.ops.version import Stopped, most_alike
+from outlive.ops.version import COMPARED_BYTES_MAX, Stopped, most_alike
 from outlive.replica.drill import WORK
 from outlive.replica.misread import Misread
 from outlive.replica.stand_in import DrillReport
@@ -48,12 +48,12 @@ def check_snapshots(
     Raises IdentityRefused if the check crashes before a run that `drops_log`: no later check could make up for it.
     """
     ignored = run.snapshot.ignore
-    takers = [one for one in replicas if one.held() and one.held()[0].manifest.version == version]
+    takers = [one for one in replicas if (newest := one.snapshot()) and newest.manifest.version == version]
     if not takers or any(one.misread(version, ignored).found for one in replicas):
         return None
     replica = max(takers, key=lambda one: one.held()[0].slot)
     try:
-        if drops_log:  # a deploy hands on what most have
+        if drops_log or replica.held()[0].service_size <= COMPARED_BYTES_MAX:  # what most have outvotes the rest
             replica, _ = most_alike([one for one in takers if one.held()[0].index == replica.held()[0].index], ignored)
         if (config := _last_config(replica, version)) is None:
             return None
@@ -82,11 +82,12 @@ def check_snapshots(
 
 def unchecked(report: DrillReport | None) -> str:
     """Say what is at stake if the check came to no result; nothing if it came to one."""
-    if report is None or report.difference is not None or report.result not in ("failed", "unclear"):
+    if report is None or report.difference is not None or report.result in ("passed", "unlike_log"):
         return ""
     return (
         f"the version that ran last could not be checked against the log: {report.why}"
-        " - what its export forgets is gone from this run, so check its data, and its id counters, before you write"
+        " - a copy that starts from its snapshot lacks what the export forgets, so check the data, and its id counters,"
+        " before you write"
     )
 
 
@@ -98,7 +99,7 @@ def _has_passed_drill(replica: Stopped, version: str) -> bool:
 
 def _with_exceptions_of(run: RunConfig, last: SidecarConfig) -> SidecarConfig:
     """Add what the user has said since: which places mean nothing, and which GETs are writes and so no probes."""
-    snapshot = msgspec.structs.replace(last.snapshot, ignore=run.snapshot.ignore)
+    snapshot = msgspec.structs.replace(last.snapshot, ignore=run.snapshot.ignore, drill=True)
     ordered = [route for route in run.routes if route.mode == "ordered"]
     return msgspec.structs.replace(last, snapshot=snapshot, routes=[*ordered, *last.routes])
 
@@ -110,7 +111,7 @@ def _last_config(replica: Stopped, version: str) -> SidecarConfig | None:
     """
     file = replica.directory.with_name("sidecar.toml")
     config = load_sidecar(file) if file.exists() else None
-    if config is None or config.state == "contract" or drill.why_not(config):
+    if config is None or config.state == "contract" or not config.app.place:
         return None
     if config.version != version:
         raise Misuse(f"it never ran here, and the settings are those of another version - {file}")

@@ -37,7 +37,7 @@ from outlive.ops.mounts import HOME, OWN, may_mount
 from outlive.ops.ports import HOST, PortPlan, ReplicaPorts
 from outlive.ops.project import Project
 from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo, Trust
-from outlive.ops.version import Version, keep_file_times, replace_project, where_parted
+from outlive.ops.version import Version, go_by_log, keep_file_times, replace_project, where_parted
 from outlive.ops.view import Display, snapshots_may_lack_state
 from outlive.ops.waiting import Waiting
 from outlive.replica.letters import LACKS_STATE_PAGE
@@ -49,6 +49,8 @@ STOP_LOSES_STATE = (
     "not stopping: the copies may hold state that no snapshot has, and a stop would lose it; read"
     f" {LACKS_STATE_PAGE}, then press Ctrl-C again"
 )
+BY_LOG = "the log is executed instead, and those snapshots are moved to snapshots.unused"
+NOT_BY_LOG = "warning: --trust log changes nothing: there is no snapshot that every replica's log can stand in for"
 
 
 class Supervisor:
@@ -139,7 +141,7 @@ class Supervisor:
             if cluster.versions and self._trust == "log":
                 if drops_log:
                     raise Misuse("--trust log, and a deploy drops the log", "first run the last version with that flag")
-                self._go_by_log(cluster)
+                note(BY_LOG if go_by_log(directory.stopped(cluster)) else NOT_BY_LOG)
             if cluster.versions and driver != "none" and run.snapshot.drill:
                 cluster = self._cross_check(cluster, version, drops_log=drops_log)
                 if not drops_log:  # a deploy makes them equal, and says so
@@ -159,34 +161,22 @@ class Supervisor:
     def _cross_check(self, cluster: ClusterInfo, version: Version, *, drops_log: bool) -> ClusterInfo:
         """Keep this run from snapshots that the last one can't restore: nobody can tell what they lack.
 
-        If nothing has changed, the sidecars fail at them too. They go on from the log then, and status says why.
+        If nothing has changed, the sidecars try them. Where they fail too, they go on from the log, and say why.
+        Raises IdentityRefused if snapshot and log differ: either may be the only one that holds an answered write.
         """
         replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
         report = check_snapshots(replicas, last, self._run, self._display.note, drops_log=drops_log)
         self._unchecked = unchecked(report)
-        if report is not None and report.result == "unlike_log":
-            self._refuse_unlike_log(cluster, report.why, drops_log=drops_log)
+        if report is not None and report.result == "unlike_log" and self._trust != "snapshot":
+            what = f"the last snapshot and the log differ in {report.why} - {self._directory.path}"
+            raise IdentityRefused(what, UNLIKE_HINT)
         if report is None or report.result != "not_restored":
             return cluster
         may_be_mended = cluster.versions != [version] or cluster.restore_settings != _restore_settings(self._run)
-        if may_be_mended and not drops_log:
-            self._go_by_log(cluster)
+        if may_be_mended and not drops_log and go_by_log(replicas, last):
+            self._display.note(BY_LOG)
+            self._unchecked = ""
         return msgspec.structs.replace(cluster, snapshots_doubted=True)
-
-    def _refuse_unlike_log(self, cluster: ClusterInfo, place: str, *, drops_log: bool) -> None:
-        """Raise IdentityRefused unless the user has chosen. Either may be the only one that holds an answered write.
-
-        Copies that have parted go on as they are, with a warning. A deploy would give all of them this snapshot.
-        """
-        if self._trust != "snapshot" and (drops_log or not self._where_parted(cluster)):
-            what = f"the last snapshot and the log differ in {place} - {self._directory.path}"
-            raise IdentityRefused(what, UNLIKE_HINT)
-
-    def _go_by_log(self, cluster: ClusterInfo) -> None:
-        if sum(replica.retire_snapshots(cluster.versions[0].digest) for replica in self._directory.stopped(cluster)):
-            self._display.note("the log is executed instead, and those snapshots are moved to snapshots.unused")
-        elif self._trust == "log":
-            self._display.note("warning: --trust log changes nothing: the log can stand in for none of the snapshots")
 
     def _where_parted(self, cluster: ClusterInfo) -> dict[str, str]:
         try:

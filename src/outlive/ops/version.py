@@ -102,9 +102,9 @@ class Stopped(NamedTuple):
             chosen = recovered.base.index + sum(store.counts(recovered.base.slot + 1, recovered.chosen))
         return chosen, [vote.batch for _, vote in sorted(recovered.votes.items())]
 
-    def snapshot(self) -> Snapshot | None:
-        """Return the newest snapshot that can be read."""
-        return store.newest_sound() if (store := self._snapshots()) else None
+    def snapshot(self, until: Slot | None = None) -> Snapshot | None:
+        """Return the newest snapshot, up to a slot, that can be read. Damaged ones are put aside."""
+        return store.newest_sound(until) if (store := self._snapshots()) else None
 
     def held(self) -> tuple[Snapshot, ...]:
         """Return its snapshots, newest first, without reading their state."""
@@ -169,16 +169,14 @@ class Stopped(NamedTuple):
         fsync_path(place)
         return taken
 
-    def retire_snapshots(self, version: str) -> bool:
-        """Put aside those of a version that the log can stand in for. False if there is none. Raises StorageBroken."""
-        start = self.log_start() if (held := self.held()) else 0
-        usable = [snapshot for snapshot in held if snapshot.slot >= start]
-        needless = [one.path for one in (usable[:-1] if start else usable) if one.manifest.version == version]
-        try:
-            retire(needless)
-        except OSError as error:
-            raise StorageBroken(f"can't be put aside: {error.strerror} - {error.filename}", "make room") from error
-        return bool(needless)
+    def go_back_to(self, start: Snapshot | None, version: str | None) -> int:
+        """Have `start` here, and put aside later snapshots, or those of a `version`. Return how many."""
+        slot = start.slot if start else 0
+        if start and ((own := self.snapshot(slot)) is None or own.slot < slot):
+            self.add_snapshot(start)
+        later = [one.path for one in self.held() if one.slot > slot and version in (None, one.manifest.version)]
+        retire(later)
+        return len(later)
 
     def drop_log(self) -> None:
         """Drop what the newest snapshot stands for, so that nobody can execute it."""
@@ -285,6 +283,32 @@ def newest_snapshot(replicas: Sequence[Stopped]) -> Snapshot | None:
     """Return the newest that any of them can read."""
     snapshots = (replica.snapshot() for replica in replicas)
     return max(filter(None, snapshots), key=lambda snapshot: snapshot.slot, default=None)
+
+
+def go_by_log(replicas: Sequence[Stopped], version: str | None = None) -> bool:
+    """Put aside the snapshots that every log can stand in for, or only those of a `version`. False if there are none.
+
+    All replicas start at the same place then: if a replay goes by something that has changed, one that went further
+    back would part from the others. Raises StorageBroken.
+    """
+    present = [replica for replica in replicas if (replica.directory / MARKER_NAME).exists()]
+    cut = max((replica.log_start() for replica in present), default=0)
+    start = _first_sound(present, cut) if cut else None
+    if cut and start is None:
+        return False
+    try:
+        return sum(replica.go_back_to(start, version) for replica in present) > 0
+    except OSError as error:
+        raise StorageBroken(f"can't be put aside: {error.strerror} - {error.filename}", "make room") from error
+
+
+def _first_sound(replicas: Sequence[Stopped], first: Slot) -> Snapshot | None:
+    """Return the oldest snapshot from that slot on that any of them can read."""
+    for slot in sorted({one.slot for replica in replicas for one in replica.held() if one.slot >= first}):
+        for replica in replicas:
+            if (snapshot := replica.snapshot(slot)) and snapshot.slot == slot:
+                return snapshot
+    return None
 
 
 def share_agreed_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -> None:

@@ -17,6 +17,7 @@ No write is made up, and no stand-in gets one twice. The service could pass it o
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import re
 from collections.abc import Iterator, Sequence
@@ -63,6 +64,7 @@ async def cross_check(
     `between` is the last snapshot on that way. The copies may have started from it, with another version's defaults or
     on an operator's word. So it is enough if that one leads to `end`.
     """
+    starts = [start] if between is None else [between, start]
     try:
         kinds = kinds_of_writes(end, log)
         await asyncio.to_thread(stand_in.find_nothing)
@@ -73,9 +75,11 @@ async def cross_check(
         second = (await _differing(stand_in, start, end, log, kinds))[1] if first else {}
         if lost := next((place for answers, place in first.items() if answers in second), None):
             return not_taken_back(lost)
-        starts = [start] if between is None else [between, start]
         unlike = stand_in.between(straight.state, end) and await _unlike_all(stand_in, starts, end, log)
     except NotRestored as error:
+        with contextlib.suppress(OutliveError, OSError):  # an emptied snapshot may be taken where a full one is not
+            if unlike := await _unlike_all(stand_in, starts, end, log):
+                return DrillReport("unlike_log", str(unlike))
         return DrillReport("not_restored", str(error))
     except (OutliveError, OSError) as error:
         return DrillReport("unclear", str(error))
