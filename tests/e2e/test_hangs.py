@@ -1,4 +1,4 @@
-"""A hang that no write shows."""
+"""Hangs that the time limit of a write does not explain."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from tests.e2e.harness import Client, Clusters, eventually
-from tests.e2e.test_operators import ITEMS
+from tests.e2e.test_operators import ITEMS, items, post
 
 pytestmark = pytest.mark.slow
 
@@ -27,3 +27,22 @@ def test_a_client_that_polls_a_passed_route_hides_no_hang(clusters: Clusters, tm
 
     eventually(is_answered, 60, "the service is rebuilt")
     assert "it gives no sign of life" in cluster.log()
+
+
+def test_a_request_that_drops_its_connection_and_hangs_is_set_aside(clusters: Clusters) -> None:
+    cluster = clusters.start((*ITEMS, "items"), "--replicas", "1", "--ready", "/")
+    assert post(cluster, "one") == 201
+    assert post(cluster, "hang up") in (502, 504)
+    eventually(lambda: "set aside" in cluster.log(), 60, "it is set aside")
+    cluster.settled()
+    assert (post(cluster, "two"), items(cluster)) == (201, ["one", "two"])
+
+
+def test_a_write_is_not_blamed_for_a_hang_that_began_before_it(clusters: Clusters) -> None:
+    cluster = clusters.start((*ITEMS, "items"), "--ready", "/", "--call-seconds", "1")
+    pids = [pid for name in ("r1", "r2", "r3") if (pid := cluster.replica(name).app_pid)]
+    for pid in pids[1:]:
+        os.kill(pid, signal.SIGSTOP)
+    eventually(lambda: cluster.log().count("service is silent") >= 2, 20, "both are seen to hang")
+    os.kill(pids[0], signal.SIGSTOP)
+    assert post(cluster, "one") == 201

@@ -178,6 +178,20 @@ async def test_a_service_that_got_the_request_for_nothing_never_serves(copy: Cop
     assert len(copy.process.lives) > probed[-1]
 
 
+async def test_a_command_is_named_though_an_empty_body_ends_the_service_too(copy: Copy) -> None:
+    ends = ends_later(copy, b"1", 0.03)
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("OPTIONS"):
+            end_later(copy, 0)
+        await ends(request, writer)
+
+    copy.tiny.answer = answer
+    copy.deliver(1)
+    copy.run()
+    await until(lambda: copy.majority.rulings.fatal, 30)
+
+
 async def test_no_command_follows_the_request_for_nothing(copy: Copy) -> None:
     """A service that takes it for a write would answer otherwise, and all writes would be refused for that."""
 

@@ -218,6 +218,13 @@ class Heartbeat:
         """Whether it has to be started anew: where all copies hang, no call comes that would show it."""
         return self.silent and self._missed >= limits.SIGNS_MISSED_HUNG
 
+    async def is_silent_now(self) -> bool:
+        """Ask at once, and say whether as many signs are missed as make it `silent`."""
+        for _ in range(limits.SIGNS_MISSED_SILENT):
+            if not self._gave_one or await gives_sign(self._host, self._port, self._ready) is not False:
+                return False
+        return True
+
     async def run(self) -> None:
         """Ask for ever; ends by being cancelled."""
         while True:

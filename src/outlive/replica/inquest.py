@@ -47,8 +47,9 @@ INNOCENT_HINT = (
     "its last lines may say why; if it ends after so many requests (gunicorn --max-requests), leave that out and run it"
     " with --keep-log"
 )
-DUMMY = b"OPTIONS * HTTP/1.1\r\nHost: service\r\n\r\n"
-"""By RFC 9110 §9.3.7 it does nothing. It has to be well-formed, or a server that counts its requests would not."""
+DUMMIES = (b"OPTIONS *", b"GET /outlive-inquest")
+"""The first does nothing, by RFC 9110 §9.3.7. But its empty body may end a handler that takes it for a write, so an end
+after it is only believed after the second too. Both are well-formed, or a server that counts its requests would not."""
 
 
 class Inquest:
@@ -72,6 +73,8 @@ class Inquest:
         """
         self._dummy_at: Index = 0
         """The command in whose place the service has outlived a dummy."""
+        self._dummy = 0
+        """Which of DUMMIES is sent next."""
         self._deaths = 0
         """How often the service outlived a rest before `_last`, the only one that is left, and ended after it."""
         self._command: Command | None = None
@@ -112,6 +115,8 @@ class Inquest:
                 self._deaths = min(self._deaths + 1, limits.DEATHS_MAX)
             self._cleared, self._last, self._ends = cleared, last, self._ends + 1
             self._tell()
+        elif self.has_sent_dummy and self._dummy + 1 < len(DUMMIES):
+            self._dummy += 1
         elif self.open:
             log.error("the service ends by itself, and no request explains it", hint=INNOCENT_HINT)
             self._close()
@@ -141,7 +146,8 @@ class Inquest:
 
     async def _send_dummy(self) -> None:
         self.has_sent_dummy = True
-        self._pool.call(DUMMY, b"OPTIONS", lambda answer: None)
+        dummy = DUMMIES[self._dummy]
+        self._pool.call(dummy + b" HTTP/1.1\r\nHost: service\r\n\r\n", dummy.split()[0], lambda answer: None)
         await self._rest(self._cleared, limits.REST_SECONDS)
         self._dummy_at = self._last
 
@@ -174,6 +180,6 @@ class Inquest:
 
     def _close(self) -> None:
         """Nothing is under inquest any more."""
-        self._cleared = self._last = self._ends = self._dummy_at = self._deaths = 0
+        self._cleared = self._last = self._ends = self._dummy_at = self._dummy = self._deaths = 0
         self._rulings.fatal = None
         self._applier.until = FOR_EVER

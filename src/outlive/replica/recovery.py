@@ -257,9 +257,7 @@ class Recovery:
             elif failing.done():
                 why = failing.result()
             elif hanging.done():
-                why = "it gives no sign of life"  # since before any command that it has, so that is no suspect
-                self._distrust_index()
-                self.on_service_failed()
+                why = self._hung_by_itself()
             elif catching_up.done():
                 why = catching_up.result()
             else:
@@ -401,7 +399,7 @@ class Recovery:
 
         the call                          its command is not agreed    it is agreed: a replay, or peers were faster
         NOT_SENT                          inquest into earlier ones    the same
-        SILENT                            suspect                      named, and tried again after each rebuild
+        SILENT, or dropped before a hang  suspect                      named, and tried again after each rebuild
         any other, and the service ended  suspect                      inquest
         LOST, or one of several           suspect                      tried again on a connection of its own
         UNANSWERED, BROKEN or MALFORMED   502, see `broken_off`        the same, and compared with the agreed one
@@ -416,14 +414,9 @@ class Recovery:
                 self._note_end()
                 return failed.why
             if failed.fate is Fate.SILENT:
-                since = max(self._lane.heard_at, began_at)
-                reading = self._pool.was_busy_since(since)
-                others = reading or self.had_other_work_since(since) or self._applier.in_flight > 1
-                why = self._name_if_agreed(failed.why, READS_HINT if reading else HANG_HINT)
-                self._distrust_index()
-                self._suspect("silent", alone=not others)
-                self.on_service_failed()
-                return why
+                if self.heartbeat is not None and self.heartbeat.silent:  # it was before it got this command
+                    return self._hung_by_itself()
+                return self._hung_at_command(failed.why, began_at)
             # A service that shuts down closes its connections before it exits, so `has_ended` waits for that.
             # A malformed answer is no sign of a shutdown, and the lane has let the service finish that call already.
             malformed = failed.fate is Fate.MALFORMED
@@ -440,9 +433,27 @@ class Recovery:
                     self._lane.single_use = True  # so that the failure of a connection is that of its call
                     self.on_single_use()
                 return failed.why
+            if not malformed and self.heartbeat is not None and await self.heartbeat.is_silent_now():
+                return self._hung_at_command("it dropped the connection, and gave no sign of life in answer", began_at)
             # UNANSWERED, BROKEN or MALFORMED: the service got just this call, and lives. So that is its answer.
             log.warning("bad answer recorded as 502", index=self._applier.current_index, why=failed.why)
             self._applier.settle(broken_off(failed.status) if 200 <= failed.status < 400 else BAD_UPSTREAM)
+
+    def _hung_by_itself(self) -> str:
+        """Suspect no command. One that is to blame hangs the next service too, which no heartbeat watches yet."""
+        self._distrust_index()
+        self.on_service_failed()
+        return "it gives no sign of life"
+
+    def _hung_at_command(self, why: str, began_at: float) -> str:
+        since = max(self._lane.heard_at, began_at)
+        reading = self._pool.was_busy_since(since)
+        others = reading or self.had_other_work_since(since) or self._applier.in_flight > 1
+        why = self._name_if_agreed(why, READS_HINT if reading else HANG_HINT)
+        self._distrust_index()
+        self._suspect("silent", alone=not others)
+        self.on_service_failed()
+        return why
 
     def _name_if_agreed(self, why: str, hint: str) -> str:
         """Add the request if it is agreed and hangs here: no dead letter will name it.

@@ -1,13 +1,15 @@
 """A list in a file of the state directory: POST adds an item and answers its number, GET returns all.
 
 It fails with 500 while the file that LOCKED names is there. With a second word on its command line, it renames the file
-of that name at its start, as a migration would.
+of that name at its start, as a migration would. The item "hang up" has it drop the connection, and hang.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import signal
+import socket
 import sys
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
@@ -21,6 +23,9 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         item = self.rfile.read(int(self.headers["Content-Length"])).decode()
+        if item == "hang up":
+            self.connection.shutdown(socket.SHUT_RDWR)
+            signal.pause()
         if os.path.exists(os.environ.get("LOCKED", "")):
             self.answer(500, "locked")
         else:
