@@ -30,12 +30,13 @@ def test_a_client_that_polls_a_passed_route_hides_no_hang(clusters: Clusters, tm
 
 
 def test_a_request_that_drops_its_connection_and_hangs_is_set_aside(clusters: Clusters) -> None:
-    cluster = clusters.start((*ITEMS, "items"), "--replicas", "1", "--ready", "/")
+    cluster = clusters.start((*ITEMS, "items"), "--replicas", "1")
     assert post(cluster, "one") == 201
     assert post(cluster, "hang up") in (502, 504)
     eventually(lambda: "set aside" in cluster.log(), 60, "it is set aside")
     cluster.settled()
     assert (post(cluster, "two"), items(cluster)) == (201, ["one", "two"])
+    assert cluster.log().count("service is rebuilt") == 1
 
 
 def test_a_write_is_not_blamed_for_a_hang_that_began_before_it(clusters: Clusters) -> None:

@@ -65,10 +65,13 @@ async def test_a_stopped_server_still_listens_and_gives_no_sign(name: str, tmp_p
         before = (tmp_path / "log").read_bytes()
         assert await missing_sign("127.0.0.1", port, "") == ""
         assert (tmp_path / "log").read_bytes() == before, "that is no request"
+        new = Heartbeat(f"127.0.0.1:{port}", "", lambda: False, never)
+        assert not await new.is_silent_now()
         os.killpg(process.pid, signal.SIGSTOP)
         assert await listens("127.0.0.1", port)
         assert await missing_sign("127.0.0.1", port, "") == "it does nothing with a new connection"
         assert await missing_sign("127.0.0.1", port, "/") == "GET / gets no answer within 1 s"
+        assert await new.is_silent_now(), "though it was never beating"
 
 
 async def test_early_hints_are_not_the_answer(service: TinyService) -> None:

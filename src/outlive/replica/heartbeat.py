@@ -219,11 +219,18 @@ class Heartbeat:
         return self.silent and self._missed >= limits.SIGNS_MISSED_HUNG
 
     async def is_silent_now(self) -> bool:
-        """Ask at once, and say whether as many signs are missed as make it `silent`."""
+        """Ask at once, and say whether as many signs are missed as make it `silent`.
+
+        One that has given none yet may be silent by nature. Then it has come up by refusing a malformed request.
+        """
         for _ in range(limits.SIGNS_MISSED_SILENT):
-            if not self._gave_one or await gives_sign(self._host, self._port, self._ready) is not False:
+            if await gives_sign(self._host, self._port, self._ready) is not False:
                 return False
-        return True
+        try:
+            async with asyncio.timeout(limits.SERVICE_SIGN_SECONDS_MAX):
+                return self._gave_one or not await _answers_at_all(self._host, self._port)
+        except OSError as error:
+            return isinstance(error, TimeoutError)
 
     async def run(self) -> None:
         """Ask for ever; ends by being cancelled."""

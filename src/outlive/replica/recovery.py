@@ -421,6 +421,9 @@ class Recovery:
             # A malformed answer is no sign of a shutdown, and the lane has let the service finish that call already.
             malformed = failed.fate is Fate.MALFORMED
             ended = self._service.is_dying() if malformed else await self._service.has_ended()
+            if not (ended or malformed) and self.heartbeat is not None and await self.heartbeat.is_silent_now():
+                return self._hung_at_command("it dropped the connection, and gave no sign of life in answer", began_at)
+            ended = ended or self._service.is_dying()  # it may have ended while it was asked
             if ended or self._applier.in_flight > 1 or failed.fate is Fate.LOST:
                 # It, or those after it, may have been executed or not. Alone on a rebuilt service it will show.
                 if ended:
@@ -433,14 +436,12 @@ class Recovery:
                     self._lane.single_use = True  # so that the failure of a connection is that of its call
                     self.on_single_use()
                 return failed.why
-            if not malformed and self.heartbeat is not None and await self.heartbeat.is_silent_now():
-                return self._hung_at_command("it dropped the connection, and gave no sign of life in answer", began_at)
             # UNANSWERED, BROKEN or MALFORMED: the service got just this call, and lives. So that is its answer.
             log.warning("bad answer recorded as 502", index=self._applier.current_index, why=failed.why)
             self._applier.settle(broken_off(failed.status) if 200 <= failed.status < 400 else BAD_UPSTREAM)
 
     def _hung_by_itself(self) -> str:
-        """Suspect no command. One that is to blame hangs the next service too, which no heartbeat watches yet."""
+        """Suspect no command: the heartbeat has missed its signs before the service got one."""
         self._distrust_index()
         self.on_service_failed()
         return "it gives no sign of life"

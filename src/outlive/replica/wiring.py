@@ -272,7 +272,7 @@ class Copy:
         it is idle                                             yes
         """
         captured = self.checkpoints is not None and self.checkpoints.under_way
-        if not self.recovery.ready or captured or self.lane.connected:
+        if not self.recovery.ready or captured or self.lane.connected or self.applier.in_flight:
             return False
         if self.passes.gave_up_at > max(self.heartbeat.alive_at, self.passes.heard_at):
             return True
