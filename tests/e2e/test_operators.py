@@ -153,8 +153,6 @@ def test_the_operator_chooses_between_a_last_snapshot_and_a_log_that_differ(clus
     clusters.started.append(refused)
     assert refused.process.wait(90) == 3
     eventually(lambda: "the last snapshot and the log differ in items" in refused.log(), 5, "it says why")
-    cluster = clusters.start((*ITEMS, "items"), *DIRECTORY, "--trust", "snapshot")
-    assert (items(cluster), cluster.stop()) == ([], 0)
     deploy = Cluster((*ITEMS, "other"), cluster.directory, *DIRECTORY, "--trust", "log")
     clusters.started.append(deploy)
     assert deploy.process.wait(30) == 2
@@ -170,7 +168,7 @@ def test_the_operator_chooses_between_a_last_snapshot_and_a_log_that_differ(clus
     eventually(lambda: "cluster.json is gone" in refused.log(), 5, "it says why")
 
 
-def test_a_snapshot_that_was_trusted_is_not_questioned_after_the_next(clusters: Clusters) -> None:
+def test_a_snapshot_that_was_trusted_holds_for_later_runs_and_for_newcomers(clusters: Clusters) -> None:
     command, options = (*ITEMS, "items"), (*DIRECTORY, "--replicas", "1")
     cluster = clusters.start(command, *options)
     assert post(cluster, "one") == 201
@@ -178,4 +176,13 @@ def test_a_snapshot_that_was_trusted_is_not_questioned_after_the_next(clusters: 
     assert cluster.stop() == 0
     cluster = clusters.start(command, *options, "--trust", "snapshot")
     assert (post(cluster, "two"), cluster.stop()) == (201, 0)
-    assert items(clusters.start(command, *options)) == ["mended", "two"]
+    cluster = clusters.start(command, *options)
+    subprocess.run([sys.executable, "-m", "outlive", "members", "add", "--data-dir", cluster.data_dir], check=True)
+    cluster.settled()
+    assert [json.loads(file.read_text()) for file in cluster.data_dir.glob("r*/app/items")] == [["mended", "two"]] * 2
+
+
+def test_trust_is_refused_where_it_would_do_nothing(tmp_path: Path) -> None:
+    run = (sys.executable, "-m", "outlive", "run", "--data-dir", tmp_path, "--state", "contract", "--trust", "log")
+    refused = subprocess.run([*run, "--", *ITEMS], capture_output=True, text=True, check=False, timeout=60)
+    assert (refused.returncode, "--trust has no effect" in refused.stderr) == (2, True)

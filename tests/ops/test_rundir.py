@@ -14,7 +14,7 @@ from tests.storage.spoiling import BALLOT, value
 from outlive.consensus.core import Persist
 from outlive.errors import IdentityRefused, Misuse, NetworkRefused, StorageBroken
 from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo
-from outlive.ops.version import Stopped, Version, go_by_log
+from outlive.ops.version import Stopped, Version, go_by_log, go_by_snapshot
 from outlive.replica.difference import Difference
 from outlive.replica.misread import Misread
 from outlive.replica.samples import ANSWER
@@ -22,7 +22,7 @@ from outlive.replica.wrong_mark import HALF_BUILT, WrongMark
 from outlive.storage import Identity
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
-from outlive.types import Base, ReplicaId
+from outlive.types import Base, ReplicaId, Vote
 
 INFO = RunInfo(os.getpid(), "c", "http://127.0.0.1:8000", "http://127.0.0.1:9000")
 
@@ -367,6 +367,22 @@ def test_all_replicas_go_by_the_log_from_one_place_whichever_version_took_their_
     assert go_by_log(replicas)
     assert [max((one.slot for one in replica.held()), default=0) for replica in replicas] == [cut, cut]
     assert not go_by_log(replicas)
+
+
+def test_all_get_a_trusted_snapshot_and_keep_the_log_after_it(tmp_path: Path) -> None:
+    """The second has not noted that the slot is chosen, and the third has never heard of it."""
+    directory = RunDirectory(tmp_path)
+    replicas = directory.stopped(cluster := directory.cluster(3, "sync", "raft"))
+    for replica, (last, chosen) in zip(replicas, [(3, 3), (3, 1), (1, 1)], strict=True):
+        snapshots = SnapshotStore(replica.directory.with_name("taken"), cluster.cluster)
+        ballot = made(snapshots, min(chosen, 2), cluster=cluster.cluster).manifest.facts.base.ballot
+        votes = [(slot, Vote(ballot, value(slot).batch)) for slot in range(1, last + 1)]
+        with closing(LmdbStore(*replica)) as store:
+            store.commit([Persist(1, ballot, votes, chosen)])
+        replica.directory.with_name("taken").rename(replica.directory / "snapshots")
+    go_by_snapshot(replicas, ())
+    assert [[one.slot for one in replica.held()] for replica in replicas] == [[2]] * 3
+    assert [(replica.log_start(), replica.last_request()) for replica in replicas] == [(2, 3), (2, 3), (0, 1)]
 
 
 @pytest.mark.parametrize("mended", [False, True])

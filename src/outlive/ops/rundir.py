@@ -423,7 +423,7 @@ class RunDirectory:
         """Have all copies of another version begin with the same state, as far as they agree on one."""
         replicas = self.stopped(cluster)
         if contract and self._earlier_version(cluster) is not None:
-            self.kept = self._copy_logs(cluster, replicas)
+            self.kept = self.copy_logs(cluster, replicas)
             _have_restored(replicas, self.kept)
         share_agreed_snapshot(replicas, ignored)
 
@@ -431,7 +431,7 @@ class RunDirectory:
         """Leave only snapshots of what another version was asked; all as it was is kept beside them."""
         replicas = self.stopped(cluster)
         if all(replica.snapshot() for replica in replicas):
-            self.kept = self._copy_logs(cluster, replicas)
+            self.kept = self.copy_logs(cluster, replicas)
             source, parted = most_alike(replicas, ignored)
             self.warnings += [_replaced(replica, source, where, self.kept) for replica, where in parted.items()]
             _have_restored(replicas if self._earlier_version(cluster) else [*parted], self.kept)
@@ -450,7 +450,7 @@ class RunDirectory:
             for number in cluster.members
         ]
 
-    def _copy_logs(self, cluster: ClusterInfo, replicas: list[Stopped]) -> Path:
+    def copy_logs(self, cluster: ClusterInfo, replicas: list[Stopped]) -> Path:
         """Return a new data directory with the same logs."""
         to = unused(self.path, "before")
         try:

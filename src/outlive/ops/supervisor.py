@@ -37,7 +37,7 @@ from outlive.ops.mounts import HOME, OWN, may_mount
 from outlive.ops.ports import HOST, PortPlan, ReplicaPorts
 from outlive.ops.project import Project
 from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo, Trust
-from outlive.ops.version import Version, go_by_log, keep_file_times, replace_project, where_parted
+from outlive.ops.version import Version, go_by_log, go_by_snapshot, keep_file_times, replace_project, where_parted
 from outlive.ops.view import Display, snapshots_may_lack_state
 from outlive.ops.waiting import Waiting
 from outlive.replica.letters import LACKS_STATE_PAGE
@@ -72,6 +72,9 @@ class Supervisor:
         `trust` "log" puts the last snapshots aside, and "snapshot" goes on from them even if the log leads elsewhere.
         """
         refuse_missing_program(run.command)
+        if trust and (run.files or run.state == "contract"):
+            hint = "leave it out; to rebuild a copy, use `outlive members replace`"
+            raise Misuse("--trust has no effect on a service that goes on from its own files or state", hint)
         directory.claim()
         directory.refuse_if_draining()
         for name in directory.replica_names():  # a service may have outlived the last run, and would hold its port
@@ -159,24 +162,35 @@ class Supervisor:
         return cluster
 
     def _cross_check(self, cluster: ClusterInfo, version: Version, *, drops_log: bool) -> ClusterInfo:
-        """Keep this run from snapshots that the last one can't restore: nobody can tell what they lack.
+        """Check the snapshots of the last version, and keep this run from those that nobody can check later.
 
-        If nothing has changed, the sidecars try them. Where they fail too, they go on from the log, and say why.
-        Raises IdentityRefused if snapshot and log differ: either may be the only one that holds an answered write.
+        If nothing has changed, the sidecars see to them. They go on from the log where they must, and say why.
         """
         replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
         report = check_snapshots(replicas, last, self._run, self._display.note, drops_log=drops_log)
         self._unchecked = unchecked(report)
-        if report is not None and report.result == "unlike_log" and self._trust != "snapshot":
-            what = f"the last snapshot and the log differ in {report.why} - {self._directory.path}"
-            raise IdentityRefused(what, UNLIKE_HINT)
-        if report is None or report.result != "not_restored":
-            return cluster
-        may_be_mended = cluster.versions != [version] or cluster.restore_settings != _restore_settings(self._run)
-        if may_be_mended and not drops_log and go_by_log(replicas, last):
+        if report is not None and report.result == "unlike_log":
+            self._go_by_snapshot(cluster, report.why, drops_log=drops_log)
+        is_other = cluster.versions != [version]
+        if report is not None and report.result == "not_restored":
+            cluster = msgspec.structs.replace(cluster, snapshots_doubted=True)
+            retires = is_other or cluster.restore_settings != _restore_settings(self._run)
+        else:  # once that read is ignored, they would count as sound
+            retires = is_other and any(one.misread(last, self._run.snapshot.ignore).found for one in replicas)
+        if retires and not drops_log and go_by_log(replicas, last):
             self._display.note(BY_LOG)
             self._unchecked = ""
-        return msgspec.structs.replace(cluster, snapshots_doubted=True)
+        return cluster
+
+    def _go_by_snapshot(self, cluster: ClusterInfo, place: str, *, drops_log: bool) -> None:
+        """Raise IdentityRefused unless the user has chosen so: the log may be all that holds an answered write."""
+        directory, replicas = self._directory, self._directory.stopped(cluster)
+        if self._trust != "snapshot":
+            raise IdentityRefused(f"the last snapshot and the log differ in {place} - {directory.path}", UNLIKE_HINT)
+        if not drops_log:  # a deploy does the same
+            kept = directory.copy_logs(cluster, replicas)
+            go_by_snapshot(replicas, self._run.snapshot.ignore)
+            self._display.note(f"all copies start from that snapshot; to undo that, use --data-dir {kept} --trust log")
 
     def _where_parted(self, cluster: ClusterInfo) -> dict[str, str]:
         try:

@@ -34,7 +34,7 @@ from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME, claimed_mode
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import DIRECTORY_NAME, NEW, Snapshot, SnapshotStore, retire
-from outlive.types import Batch, Index, Slot
+from outlive.types import Base, Batch, Index, Slot
 from outlive.wire import decode_batch
 
 NAMES_MAX = 5
@@ -146,6 +146,13 @@ class Stopped(NamedTuple):
         """Return the slot up to which its log is cut."""
         with self._store() as store:
             return store.recover().base.slot
+
+    def log_leads_to(self, base: Base) -> bool:
+        """Say whether the log holds that slot as it was chosen. If not, later votes may be of another history."""
+        with self._store() as store:
+            recovered = store.recover()
+        vote = recovered.votes.get(base.slot)
+        return vote.ballot == base.ballot if vote else recovered.base.slot < base.slot <= recovered.chosen
 
     def keep_only_snapshot_of(self, source: Stopped) -> None:
         """Begin with the newest snapshot of `source`: copies that had parted would stay so, with no log to tell.
@@ -291,7 +298,7 @@ def go_by_log(replicas: Sequence[Stopped], version: str | None = None) -> bool:
     All replicas start at the same place then: if a replay goes by something that has changed, one that went further
     back would part from the others. Raises StorageBroken.
     """
-    present = [replica for replica in replicas if (replica.directory / MARKER_NAME).exists()]
+    present = _present(replicas)
     cut = max((replica.log_start() for replica in present), default=0)
     start = _first_sound(present, cut) if cut else None
     if cut and start is None:
@@ -300,6 +307,38 @@ def go_by_log(replicas: Sequence[Stopped], version: str | None = None) -> bool:
         return sum(replica.go_back_to(start, version) for replica in present) > 0
     except OSError as error:
         raise StorageBroken(f"can't be put aside: {error.strerror} - {error.filename}", "make room") from error
+
+
+def go_by_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -> None:
+    """Give all the newest snapshot that most have, and cut the logs there. Raises StorageBroken.
+
+    The log leads elsewhere, so a newcomer, or a copy with an older snapshot, would part from the others.
+    """
+    present = _present(replicas)
+    try:
+        source, _ = most_alike(_newest_holders(present), ignored)
+        base = source.held()[0].manifest.facts.base
+        for replica in (replica for replica in present if replica.log_start() <= base.slot):
+            replica.keep_only_snapshot_of(source)
+        for replica in (replica for replica in present if replica.log_leads_to(base)):
+            replica.drop_log()  # any other learns from its peers that the log starts there
+    except OSError as error:
+        raise _not_shared(error) from error
+
+
+def _present(replicas: Sequence[Stopped]) -> list[Stopped]:
+    return [replica for replica in replicas if (replica.directory / MARKER_NAME).exists()]
+
+
+def _not_shared(error: OSError) -> StorageBroken:
+    what = f"the replicas can't be given the same snapshot: {error.strerror} - {error.filename}"
+    return StorageBroken(what, "make room, and start again")
+
+
+def _newest_holders(replicas: Sequence[Stopped]) -> list[Stopped]:
+    """Return those that can read a snapshot at the highest index that any can."""
+    indices = {replica: own.index for replica in replicas if (own := replica.snapshot())}
+    return [replica for replica, index in indices.items() if index == max(indices.values())]
 
 
 def _first_sound(replicas: Sequence[Stopped], first: Slot) -> Snapshot | None:
@@ -318,7 +357,7 @@ def share_agreed_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -
     that only one copy vouches for is not handed on: if that copy has parted, all would, and no drill could tell.
     All have to doubt the same snapshots too, also one that was down when a drill failed.
     """
-    present = [replica for replica in replicas if (replica.directory / MARKER_NAME).exists()]
+    present = _present(replicas)
     try:
         misread.merge([replica.directory / misread.FILE_NAME for replica in present])
         agreed = _agreed_snapshot(replicas, ignored)
@@ -326,15 +365,13 @@ def share_agreed_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -
             if agreed and ((own := replica.snapshot()) is None or own.slot < agreed.slot):
                 replica.add_snapshot(agreed)
     except OSError as error:
-        what = f"the replicas can't be given the same snapshot: {error.strerror} - {error.filename}"
-        raise StorageBroken(what, "make room, and start again") from error
+        raise _not_shared(error) from error
 
 
 def _agreed_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -> Snapshot | None:
     """Return the newest snapshot if most replicas have an equal one, as after an end in good order."""
-    if (newest := newest_snapshot(replicas)) is None:
+    if not (holders := _newest_holders(replicas)):
         return None
-    holders = [replica for replica in replicas if (own := replica.snapshot()) and own.index == newest.index]
     source, parted = most_alike(holders, ignored)
     return source.snapshot() if 2 * (len(holders) - len(parted)) > len(replicas) else None
 

@@ -61,8 +61,8 @@ async def cross_check(
 ) -> DrillReport:
     """Check the export of a service that executes `log` from `start`, or from the beginning, up to `end`.
 
-    `between` is the last snapshot on that way. The copies may have started from it, with another version's defaults or
-    on an operator's word. So it is enough if that one leads to `end`.
+    `between` is the last snapshot on that way. The copies may have started from it, with another version's defaults.
+    So it is enough if that one leads to `end`.
     """
     starts = [start] if between is None else [between, start]
     try:
