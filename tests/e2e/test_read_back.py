@@ -65,6 +65,9 @@ def test_state_that_no_export_holds_and_nobody_has_read_outlives_a_restart(clust
     assert refused.process.wait(60) == 3
     assert "the snapshots leave state out: a start from a snapshot changes POST /like, its answer" in refused.log()
     assert liked(clusters.start(NOTES, *options)) == b'{"likes": 4}'
+    cluster = clusters.start([*NOTES, "--limit", "9999"], *options, "--keep-log")
+    assert not [*cluster.data_dir.glob("r?/data/snapshots/*.snapshot")], "nobody could check them any more"
+    assert liked(cluster) == b'{"likes": 6}'
 
 
 def test_a_copy_that_differs_after_an_untried_snapshot_goes_back_and_stops_no_writes(clusters: Clusters) -> None:

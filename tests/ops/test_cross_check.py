@@ -169,16 +169,29 @@ def test_a_run_without_drills_does_not_turn_off_the_check_of_the_next(tmp_path: 
     assert "leave state out" in note
 
 
-def test_a_damaged_snapshot_does_not_keep_the_others_from_being_checked(tmp_path: Path) -> None:
+@pytest.mark.parametrize("fault", ["damaged", "cut"])
+def test_a_replica_that_cannot_be_checked_hides_no_other(tmp_path: Path, fault: str) -> None:
     for name in "ab":
         (tmp_path / name).mkdir()
-    damaged, sound = left(tmp_path / "a"), left(tmp_path / "b")
-    with damaged.held()[0].path.open("r+b") as file:
-        file.write(b"??")
-    assert (report := cross_check.check_snapshots([damaged, sound], "one", RunConfig(), print))
+    first, sound = left(tmp_path / "a"), left(tmp_path / "b")
+    if fault == "cut":
+        with closing(LmdbStore(*first)) as store:
+            store.commit([Persist(1, BALLOT, (), 2, None, Base(2, 2, BALLOT))])
+    else:
+        with first.held()[0].path.open("r+b") as file:
+            file.write(b"??")
+    assert (report := cross_check.check_snapshots([first, sound], "one", RunConfig(), print))
     assert report.difference
 
 
 def test_a_restore_that_fails_leaves_a_warning_for_the_whole_run() -> None:
     """The copies may take the last snapshot all the same, if it is smaller than the one that failed."""
     assert "413" in cross_check.unchecked(DrillReport("not_restored", "413"))
+
+
+def test_a_version_that_ends_at_each_start_is_given_up_with_its_exit_code(tmp_path: Path) -> None:
+    replica = left(tmp_path)
+    last = load_sidecar(file := replica.directory.with_name("sidecar.toml"))
+    file.write_text(dump(msgspec.structs.replace(last, app=msgspec.structs.replace(last.app, command=["false"]))))
+    (note,) = notes_on(replica)
+    assert "does not come up: it ended with exit code 1" in note

@@ -362,10 +362,11 @@ def test_all_replicas_go_by_the_log_from_one_place_whichever_version_took_their_
             store.commit([Persist(1, BALLOT, [(slot, value(slot)) for slot in (1, 2, 3)], 3)])
             store.commit([Persist(2, BALLOT, (), 3, None, Base(start, start, BALLOT) if start else None)])
         snapshots = SnapshotStore(replica.directory / "snapshots", cluster.cluster)
-        for slot in (start or 1, 3):
-            made(snapshots, slot, cluster=cluster.cluster, version=str(slot))
+        for slot in (2, 3):
+            made(snapshots, slot, b"proven" if start else b"untried", cluster=cluster.cluster, version=str(slot))
     assert go_by_log(replicas)
-    assert [max((one.slot for one in replica.held()), default=0) for replica in replicas] == [cut, cut]
+    left = [(one.slot, *one.service()) for replica in replicas for one in replica.held()]
+    assert left == ([(cut, b"proven")] * 2 if cut else [])
     assert not go_by_log(replicas)
 
 

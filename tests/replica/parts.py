@@ -325,6 +325,7 @@ class Process:
     def __init__(self, tiny: TinyService) -> None:
         self.pid: int | None = None
         self.restarts = 0
+        self.why_not_up = ""
         self.is_proxied = False
         self.backoff_resets = 0
         self.tiny = tiny

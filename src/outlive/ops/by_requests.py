@@ -109,7 +109,6 @@ class ByRequests:
         """Return what /status tells of this copy."""
         copy, server, letters = self._copy, self._front.statistics(), self._dead_letters.summary()
         several_workers = isinstance(copy.service, ChildService) and copy.service.several_workers
-        why_not_up = copy.service.why_not_up if isinstance(copy.service, ChildService) else ""
         return {
             "applied": copy.applier.applied,
             "confirmed": copy.majority.agreement.confirmed,
@@ -123,7 +122,7 @@ class ByRequests:
             "app_pid": copy.service.pid,
             "restarts": copy.service.restarts,
             "several_workers": several_workers and self._config.state != "directory",
-            "why_not_up": why_not_up or copy.recovery.starter.why_not_empty,
+            "why_not_up": copy.service.why_not_up or copy.recovery.starter.why_not_empty,
             "may_lack": copy.unconfirmed,
             "migrated": copy.has_migrated,
             "rolled_back": copy.rolled_back,

@@ -7,6 +7,7 @@ is found is left for the sidecars as a wrong sample read. Then they start furthe
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -15,7 +16,7 @@ import msgspec
 
 from outlive.config import RunConfig, SidecarConfig, load_sidecar
 from outlive.durable import remove_tree
-from outlive.errors import IdentityRefused, Misuse, OutliveError
+from outlive.errors import IdentityRefused, Misuse, OutliveError, StorageBroken
 from outlive.ops import drill
 from outlive.ops.version import COMPARED_BYTES_MAX, Stopped, most_alike
 from outlive.replica.drill import WORK
@@ -53,8 +54,7 @@ def check_snapshots(
         return None
     replica = max(takers, key=lambda one: one.held()[0].slot)
     try:
-        if drops_log or replica.held()[0].service_size <= COMPARED_BYTES_MAX:  # what most have outvotes the rest
-            replica, _ = most_alike([one for one in takers if one.held()[0].index == replica.held()[0].index], ignored)
+        replica = _to_check(replica, takers, ignored, drops_log=drops_log)
         if (config := _last_config(replica, version)) is None:
             return None
         note("checking the last snapshot against the log")
@@ -91,8 +91,21 @@ def unchecked(report: DrillReport | None) -> str:
     )
 
 
+def _to_check(newest: Stopped, takers: Sequence[Stopped], ignored: Sequence[str], *, drops_log: bool) -> Stopped:
+    """Return one that has the last snapshot as most have it, and if possible a log that leads up to it."""
+    alike = [one for one in takers if one.held()[0].index == newest.held()[0].index]
+    if drops_log or newest.held()[0].service_size <= COMPARED_BYTES_MAX:
+        newest, parted = most_alike(alike, ignored)
+        alike = [one for one in alike if one not in parted]
+    for one in dict.fromkeys((newest, *alike)):
+        with contextlib.suppress(StorageBroken):  # its sidecar says so, and another log will do
+            if one.log_start() < one.held()[0].slot:
+                return one
+    return newest
+
+
 def _has_passed_drill(replica: Stopped, version: str) -> bool:
-    """As a rule a log starts at a snapshot that a drill has tried, or at the old version's after a deploy."""
+    """A log starts at a snapshot that a drill or this check has tried, or at the old version's after a deploy."""
     start = replica.log_start()
     return any(one.slot == start and one.manifest.version == version for one in replica.held())
 

@@ -50,7 +50,10 @@ STOP_LOSES_STATE = (
     f" {LACKS_STATE_PAGE}, then press Ctrl-C again"
 )
 BY_LOG = "the log is executed instead, and those snapshots are moved to snapshots.unused"
-NOT_BY_LOG = "warning: --trust log changes nothing: there is no snapshot that every replica's log can stand in for"
+NOT_BY_LOG = (
+    "warning: --trust log changes nothing: there is no snapshot that every replica's log can stand in for - if only one"
+    " log is cut that far, see docs/snapshots.md, The cross-check"
+)
 
 
 class Supervisor:
@@ -177,7 +180,7 @@ class Supervisor:
             retires = is_other or cluster.restore_settings != _restore_settings(self._run)
         else:  # once that read is ignored, they would count as sound
             retires = is_other and any(one.misread(last, self._run.snapshot.ignore).found for one in replicas)
-        if retires and not drops_log and go_by_log(replicas, last):
+        if retires and not drops_log and self._run.state != "contract" and go_by_log(replicas, last):
             self._display.note(BY_LOG)
             self._unchecked = ""
         return cluster
@@ -190,7 +193,8 @@ class Supervisor:
         if not drops_log:  # a deploy does the same
             kept = directory.copy_logs(cluster, replicas)
             go_by_snapshot(replicas, self._run.snapshot.ignore)
-            self._display.note(f"all copies start from that snapshot; to undo that, use --data-dir {kept} --trust log")
+            undo = f"to undo that and all later writes, run the last version with --data-dir {kept} --trust log"
+            self._display.note(f"all copies start from that snapshot, as at a deploy; {undo}")
 
     def _where_parted(self, cluster: ClusterInfo) -> dict[str, str]:
         try:

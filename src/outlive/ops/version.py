@@ -161,29 +161,35 @@ class Stopped(NamedTuple):
         What is here goes only once that is on the disk: if this is broken off, the next start has to find a snapshot.
         """
         if snapshot := source.snapshot():
-            taken = snapshot.path if source == self else self.add_snapshot(snapshot)
+            taken = self.add_snapshot(snapshot)
             for needless in set(taken.parent.iterdir()) - {taken}:
                 needless.unlink()
             fsync_path(taken.parent)
 
     def add_snapshot(self, snapshot: Snapshot) -> Path:
-        """Copy another replica's snapshot here, durably, and return its new path."""
+        """Have any replica's snapshot here, durably, and return its path."""
         place = self.directory / DIRECTORY_NAME
         draft, taken = place / f"0{NEW}", place / snapshot.path.name
+        if taken == snapshot.path:
+            return taken
         shutil.copyfile(snapshot.path, draft)
         fsync_path(draft)
         draft.replace(taken)
         fsync_path(place)
         return taken
 
-    def go_back_to(self, start: Snapshot | None, version: str | None) -> int:
-        """Have `start` here, and put aside later snapshots, or those of a `version`. Return how many."""
-        slot = start.slot if start else 0
-        if start and ((own := self.snapshot(slot)) is None or own.slot < slot):
-            self.add_snapshot(start)
-        later = [one.path for one in self.held() if one.slot > slot and version in (None, one.manifest.version)]
-        retire(later)
-        return len(later)
+    def snapshots_after(self, start: Snapshot | None, version: str | None) -> list[Path]:
+        """Return all that are later, or those of a `version`."""
+        later = (one for one in self.held() if start is None or one.slot > start.slot)
+        return [one.path for one in later if version in (None, one.manifest.version)]
+
+    def go_back_to(self, start: Snapshot | None, version: str | None) -> None:
+        """Have `start` here. Put aside any other of that slot, which no drill may have tried, and `snapshots_after`."""
+        needless = self.snapshots_after(start, version)
+        if start:
+            taken = self.add_snapshot(start)
+            needless += [one.path for one in self.held() if one.slot == start.slot and one.path != taken]
+        retire(needless)
 
     def drop_log(self) -> None:
         """Drop what the newest snapshot stands for, so that nobody can execute it."""
@@ -295,33 +301,37 @@ def newest_snapshot(replicas: Sequence[Stopped]) -> Snapshot | None:
 def go_by_log(replicas: Sequence[Stopped], version: str | None = None) -> bool:
     """Put aside the snapshots that every log can stand in for, or only those of a `version`. False if there are none.
 
-    All replicas start at the same place then: if a replay goes by something that has changed, one that went further
-    back would part from the others. Raises StorageBroken.
+    All get the snapshot at which the shortest log starts: if a replay goes by something that has changed, one that went
+    further back would part from the others. Raises StorageBroken.
     """
-    present = _present(replicas)
-    cut = max((replica.log_start() for replica in present), default=0)
-    start = _first_sound(present, cut) if cut else None
-    if cut and start is None:
+    cuts = {replica: replica.log_start() for replica in _present(replicas)}
+    cut = max(cuts.values(), default=0)
+    start = _first_sound(sorted(cuts, key=lambda replica: -cuts[replica]), cut) if cut else None
+    if (cut and start is None) or not any(replica.snapshots_after(start, version) for replica in cuts):
         return False
     try:
-        return sum(replica.go_back_to(start, version) for replica in present) > 0
+        for replica in cuts:
+            replica.go_back_to(start, version)
     except OSError as error:
         raise StorageBroken(f"can't be put aside: {error.strerror} - {error.filename}", "make room") from error
+    return True
 
 
 def go_by_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -> None:
     """Give all the newest snapshot that most have, and cut the logs there. Raises StorageBroken.
 
-    The log leads elsewhere, so a newcomer, or a copy with an older snapshot, would part from the others.
+    The log leads elsewhere, so a newcomer, or a copy with an older snapshot, would part from the others. Its owner
+    comes last: if this is broken off, the next check finds the same there.
     """
     present = _present(replicas)
     try:
         source, _ = most_alike(_newest_holders(present), ignored)
         base = source.held()[0].manifest.facts.base
-        for replica in (replica for replica in present if replica.log_start() <= base.slot):
-            replica.keep_only_snapshot_of(source)
-        for replica in (replica for replica in present if replica.log_leads_to(base)):
-            replica.drop_log()  # any other learns from its peers that the log starts there
+        for replica in sorted(present, key=lambda replica: replica == source):
+            if replica.log_start() <= base.slot:
+                replica.keep_only_snapshot_of(source)
+            if replica.log_leads_to(base):  # any other learns from its peers that the log starts there
+                replica.drop_log()
     except OSError as error:
         raise _not_shared(error) from error
 
@@ -342,7 +352,7 @@ def _newest_holders(replicas: Sequence[Stopped]) -> list[Stopped]:
 
 
 def _first_sound(replicas: Sequence[Stopped], first: Slot) -> Snapshot | None:
-    """Return the oldest snapshot from that slot on that any of them can read."""
+    """Return the oldest snapshot from that slot on that any of them can read; of several, the first replica's."""
     for slot in sorted({one.slot for replica in replicas for one in replica.held() if one.slot >= first}):
         for replica in replicas:
             if (snapshot := replica.snapshot(slot)) and snapshot.slot == slot:

@@ -79,7 +79,7 @@ async def cross_check(
     except NotRestored as error:
         with contextlib.suppress(OutliveError, OSError):  # an emptied snapshot may be taken where a full one is not
             if unlike := await _unlike_all(stand_in, starts, end, log):
-                return DrillReport("unlike_log", str(unlike))
+                return DrillReport("unlike_log", f"{unlike} (nor could the export be checked: {error})")
         return DrillReport("not_restored", str(error))
     except (OutliveError, OSError) as error:
         return DrillReport("unclear", str(error))

@@ -70,6 +70,8 @@ class Service(Protocol):
 
     pid: int | None
     restarts: int
+    why_not_up: str
+    """Why the last start came to nothing, and what to do about it; empty once the service is up."""
     is_proxied: bool
     """A watched process listens on another port only, as an application server does behind nginx."""
 
@@ -139,7 +141,6 @@ class ChildService:
         self.is_proxied = False
         self.several_workers = False
         self.why_not_up = ""
-        """Why the last start came to nothing, and what to do about it; empty once the service is up."""
         self.watches_late_workers = False
         """Some servers start their worker only for the first request, and it holds the state from then on."""
         self._started_at: float | None = None

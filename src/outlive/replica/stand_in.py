@@ -58,6 +58,8 @@ ALONE = ReplicaId(0)
 INCOMPLETE = f"{MISSING_STATE}, a read that changes state, or copies that had parted before"
 OTHERS_NAMED_MAX = 4
 """So many further places are named that are unlike the first and each other."""
+STARTS_MAX = 3
+"""A stand-in that does not come up in so many is given up, or nobody would hear of that for minutes."""
 REPLAYS_MAX = 8 + ONE_BY_ONE_MAX
 MEND = "mend the export or the restore; only if that place holds no state"
 NO_END = f"a second copy of the service fails other requests in each of {REPLAYS_MAX} replays"
@@ -318,7 +320,10 @@ class StandIn:
         """Return once all up to `end` is executed; raise what stands in the way."""
         loop = asyncio.get_running_loop()
         furthest, since = applier.applied, loop.time()
+        service, restarts = self._service, self._service.restarts
         while applier.applied < end:
+            if service.why_not_up and service.restarts - restarts > STARTS_MAX:
+                raise Misbehaviour(f"a second copy of the service does not come up: {service.why_not_up}")
             if running.done():
                 running.result()
             if restorer.failure:

@@ -33,6 +33,7 @@ class Child:
     def __init__(self, launch: Launch, rng: random.Random) -> None:
         self.pid: int | None = None
         self.restarts = 0
+        self.why_not_up = ""
         self.is_proxied = False
         self.program: Program | None = None
         self.kept = State()
