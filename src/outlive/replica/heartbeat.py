@@ -8,6 +8,12 @@ Any other service is told on a new connection that nothing more will come, and c
 request, so it changes nothing and stands in no access log. A service that never closes it (one on hypercorn) can't be
 judged like that, and is not suspected. Nor is any while it has other work: `wiring.Copy._sign_is_due` has a table.
 A write that waits shows a hang by itself: see `recovery`.
+
+    who asks                       when                       with a ready path   without one
+    `lack`                         at a start                 2xx                 a hang-up, or a malformed request
+    `ChildService.has_ended`       after a dropped call       the same            the same
+    `Heartbeat.is_silent_now`      if it has not ended then   any status          the same, until it has given a sign
+    `Heartbeat`, by `gives_sign`   once a second              any status          a hang-up
 """
 
 from __future__ import annotations
@@ -223,14 +229,15 @@ class Heartbeat:
 
         One that has given none yet may be silent by nature. Then it has come up by refusing a malformed request.
         """
+        if not self._gave_one:
+            with contextlib.suppress(OSError):  # then the signs decide
+                async with asyncio.timeout(limits.SERVICE_SIGN_SECONDS_MAX):
+                    if await _answers_at_all(self._host, self._port):
+                        return False
         for _ in range(limits.SIGNS_MISSED_SILENT):
             if await gives_sign(self._host, self._port, self._ready) is not False:
                 return False
-        try:
-            async with asyncio.timeout(limits.SERVICE_SIGN_SECONDS_MAX):
-                return self._gave_one or not await _answers_at_all(self._host, self._port)
-        except OSError as error:
-            return isinstance(error, TimeoutError)
+        return True
 
     async def run(self) -> None:
         """Ask for ever; ends by being cancelled."""

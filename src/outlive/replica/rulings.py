@@ -150,7 +150,7 @@ class Rulings:
         self._cannot_report: set[Index] = set()
         """Commands that failed here too, of which this replica can't say that it never answered them."""
         self._trying: Index = 0
-        """The suspect that was last let in for its trial, until a call fails at the service.
+        """The suspect that was last let in for its trial, until the next call of `failed`.
 
         It is not reported meanwhile, whatever peers report: a copy must not say "never" of what is at its service."""
         self._held = _Since(0, 0.0)
