@@ -32,11 +32,6 @@ STILL_CHECKING = (
     "still checking, for up to {:g} s in all: what the export forgets would be lost"
     " - to go on without the check, press Ctrl-C and set snapshot.drill = false for one run"
 )
-UNLIKE_HINT = (
-    "if state was lost, as by a SIGTERM to the service or a deleted file, run the last version with --trust log; to"
-    " keep what a read, a timer or another environment has put there, add --trust snapshot; if it means nothing, name"
-    " it with --snapshot-ignore"
-)
 CRASHED_HINT = "try again; to deploy without the check, set snapshot.drill = false for one run"
 
 
@@ -87,7 +82,7 @@ def unchecked(report: DrillReport | None) -> str:
     return (
         f"the version that ran last could not be checked against the log: {report.why}"
         " - a copy that starts from its snapshot lacks what the export forgets, so check the data, and its id counters,"
-        " before you write"
+        " before you write; --trust log executes the log instead"
     )
 
 
@@ -129,7 +124,7 @@ def _last_config(replica: Stopped, version: str) -> SidecarConfig | None:
     if config.version != version:
         raise Misuse(f"it never ran here, and the settings are those of another version - {file}")
     if Path(config.data_dir).resolve() != replica.directory.resolve():
-        raise Misuse(f"the last run was in another directory, which its settings lead to - {file}")
+        raise Misuse(f"the last run was in another directory, and a check would start the service there - {file}")
     return config
 
 

@@ -456,7 +456,7 @@ class RunDirectory:
         try:
             for replica in (replica for replica in replicas if replica.directory.exists()):
                 shutil.copytree(replica.directory, to / replica.directory.relative_to(self.path))
-            left_at = max(replica.last_request() for replica in replicas)
+            left_at = max(replica.known()[0] for replica in replicas)  # new writes may take the place of mere votes
             RunDirectory(to).remember(msgspec.structs.replace(cluster, left_at=left_at))
             for path in (*walk(to), to, self.path):  # the originals are about to go
                 fsync_path(path)

@@ -24,20 +24,20 @@ import msgspec
 
 from outlive import limits
 from outlive.config import RunConfig, SidecarConfig
-from outlive.errors import IdentityRefused, Misuse, OutliveError
+from outlive.errors import Misuse, OutliveError
 from outlive.files.own import claim, refuse_without_room
 from outlive.intercept.server import HttpServer
 from outlive.ops import client, layout, ports
 from outlive.ops.changes import Changes
 from outlive.ops.child import FINAL_CODES, Child
 from outlive.ops.control import Control
-from outlive.ops.cross_check import UNLIKE_HINT, check_snapshots, unchecked
 from outlive.ops.layout import files_directory, refuse_missing_program
 from outlive.ops.mounts import HOME, OWN, may_mount
 from outlive.ops.ports import HOST, PortPlan, ReplicaPorts
 from outlive.ops.project import Project
+from outlive.ops.resumption import Resumption, restore_settings
 from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo, Trust
-from outlive.ops.version import Version, go_by_log, go_by_snapshot, keep_file_times, replace_project, where_parted
+from outlive.ops.version import Version, keep_file_times, replace_project
 from outlive.ops.view import Display, snapshots_may_lack_state
 from outlive.ops.waiting import Waiting
 from outlive.replica.letters import LACKS_STATE_PAGE
@@ -48,11 +48,6 @@ NOT_TAKEN = "the replicas go on with the files they have; see `outlive exec`, or
 STOP_LOSES_STATE = (
     "not stopping: the copies may hold state that no snapshot has, and a stop would lose it; read"
     f" {LACKS_STATE_PAGE}, then press Ctrl-C again"
-)
-BY_LOG = "the log is executed instead, and those snapshots are moved to snapshots.unused"
-NOT_BY_LOG = (
-    "warning: --trust log changes nothing: there is no snapshot that every replica's log can stand in for - if only one"
-    " log is cut that far, see docs/snapshots.md, The cross-check"
 )
 
 
@@ -72,7 +67,7 @@ class Supervisor:
         """Claim the directory and the ports; raises IdentityRefused, StorageBroken, NetworkRefused or Misuse.
 
         With `fresh` the log of earlier runs is dropped, with `keep_log` it is executed by a changed service, too.
-        `trust` "log" puts the last snapshots aside, and "snapshot" goes on from them even if the log leads elsewhere.
+        For `trust`, see `resumption`.
         """
         refuse_missing_program(run.command)
         if trust and (run.files or run.state == "contract"):
@@ -96,11 +91,8 @@ class Supervisor:
         layout.refuse_unreached_files(run, self._project, may_mount=may_mount())
         draft = directory.project.with_suffix(".new")  # a run that is refused leaves the files of the one before
         version = Version(run.command, self._project.copy(draft))
-        self._run, self._directory, self._display, self._trust = run, directory, display, trust
-        self._differed: dict[str, str] = {}
-        """By name, the copies that had parted when this run began, and where."""
-        self._unchecked = ""
-        """The warning for a cross-check that came to no result."""
+        self._run, self._directory, self._display = run, directory, display
+        self._resumption = Resumption(run, directory, display.note, trust)
         self._cluster = self._admit(cluster, version, keep_log=keep_log)
         self._recorded = directory.known_cluster()
         """What the disk has of it. The cross-check may have added a doubt since."""
@@ -141,17 +133,7 @@ class Supervisor:
             return cluster
         keep_log |= bool(run.files)  # by files, nothing that was answered is executed again
         if not run.files:
-            driver = "directory" if run.state == "directory" else run.snapshot.driver
-            drops_log = not keep_log and cluster.versions[:1] != [version]
-            directory.refuse_other_driver(cluster, driver, drops_log=drops_log)
-            if cluster.versions and self._trust == "log":
-                if drops_log:
-                    raise Misuse("--trust log, and a deploy drops the log", "first run the last version with that flag")
-                note(BY_LOG if go_by_log(directory.stopped(cluster)) else NOT_BY_LOG)
-            if cluster.versions and driver != "none" and run.snapshot.drill:
-                cluster = self._cross_check(cluster, version, drops_log=drops_log)
-                if not drops_log:  # a deploy makes them equal, and says so
-                    self._differed = self._where_parted(cluster)
+            cluster = self._resumption.prepare(cluster, version, keep_log=keep_log)
         cluster = directory.admit(cluster, version, keep_log=keep_log, ignored=ignored, contract=contract)
         if cluster.left_at is not None:
             lacks = f"whatever was written in {directory.path.parent} since, or in another before-N"
@@ -163,45 +145,6 @@ class Supervisor:
         for warning in directory.warnings:
             note(f"warning: {warning}")
         return cluster
-
-    def _cross_check(self, cluster: ClusterInfo, version: Version, *, drops_log: bool) -> ClusterInfo:
-        """Check the snapshots of the last version, and keep this run from those that nobody can check later.
-
-        If nothing has changed, the sidecars see to them. They go on from the log where they must, and say why.
-        """
-        replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
-        report = check_snapshots(replicas, last, self._run, self._display.note, drops_log=drops_log)
-        self._unchecked = unchecked(report)
-        if report is not None and report.result == "unlike_log":
-            self._go_by_snapshot(cluster, report.why, drops_log=drops_log)
-        is_other = cluster.versions != [version]
-        if report is not None and report.result == "not_restored":
-            cluster = msgspec.structs.replace(cluster, snapshots_doubted=True)
-            retires = is_other or cluster.restore_settings != _restore_settings(self._run)
-        else:  # once that read is ignored, they would count as sound
-            retires = is_other and any(one.misread(last, self._run.snapshot.ignore).found for one in replicas)
-        if retires and not drops_log and self._run.state != "contract" and go_by_log(replicas, last):
-            self._display.note(BY_LOG)
-            self._unchecked = ""
-        return cluster
-
-    def _go_by_snapshot(self, cluster: ClusterInfo, place: str, *, drops_log: bool) -> None:
-        """Raise IdentityRefused unless the user has chosen so: the log may be all that holds an answered write."""
-        directory, replicas = self._directory, self._directory.stopped(cluster)
-        if self._trust != "snapshot":
-            raise IdentityRefused(f"the last snapshot and the log differ in {place} - {directory.path}", UNLIKE_HINT)
-        if not drops_log:  # a deploy does the same
-            kept = directory.copy_logs(cluster, replicas)
-            go_by_snapshot(replicas, self._run.snapshot.ignore)
-            undo = f"to undo that and all later writes, run the last version with --data-dir {kept} --trust log"
-            self._display.note(f"all copies start from that snapshot, as at a deploy; {undo}")
-
-    def _where_parted(self, cluster: ClusterInfo) -> dict[str, str]:
-        try:
-            return where_parted(self._directory.stopped(cluster), self._run.snapshot.ignore)
-        except (OutliveError, OSError) as error:  # a full disk is no reason not to start
-            self._display.note(f"warning: the last snapshots can't be compared: {error}")
-            return {}
 
     async def run(self) -> int:
         """Run until stopped; returns the exit code."""
@@ -337,8 +280,8 @@ class Supervisor:
             "app_url": f"http://{config.app.address}",
             "sidecar_pid": child.pid,
             "starts": child.restarts + 1,
-            "differed": self._differed.get(name, ""),
-            "unchecked": self._unchecked,
+            "differed": self._resumption.differed.get(name, ""),
+            "unchecked": self._resumption.unchecked,
         }
         if child.state != "running":
             row |= {"state": child.state, "role": None, "app_pid": None, "lost_directory": child.lost_directory}
@@ -400,7 +343,7 @@ class Supervisor:
         if any(row["state"] == "ready" for row in rows):
             run = self._run
             now = msgspec.structs.replace(now, contract=run.state == "contract", key_scope=run.http.key_scope)
-            now = msgspec.structs.replace(now, restore_settings=_restore_settings(run))
+            now = msgspec.structs.replace(now, restore_settings=restore_settings(run))
         if now != self._recorded:
             try:
                 self._directory.remember(now)
@@ -422,10 +365,6 @@ class Supervisor:
             # `outlive stop` goes by this, and must not lose its guard because the machine is busy.
             kept = {"snapshots_suspected": self._told.get(name, {}).get("snapshots_suspected", False)}
             self._told[name] = kept | {"state": silent if self._heard.get(name) == child.pid else "starting"}
-
-
-def _restore_settings(run: RunConfig) -> list[str]:
-    return [run.ready, run.snapshot.put, *run.snapshot.restore]
 
 
 def _may_have_migrated(row: dict[str, Any]) -> bool:

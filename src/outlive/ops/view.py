@@ -69,7 +69,10 @@ _LETTER_COLUMNS = {"index": "index", "request": "request", "cause": "cause", "ti
 _RIGHT = frozenset({"applied", "confirmed", "lag", "starts", "reached slot", "index", "bytes"})
 _LONG = frozenset({"request", "cause", "host"})
 """Columns that are wrapped where there is no room for all, so that the others stay whole."""
-DEPLOY_HINT = "if a deploy has lost it, go back before more is written: docs/operations.md, A deploy"
+DEPLOY_HINT = (
+    "if those are the changes that you meant, nothing is to be done; if a deploy has lost something, go back before"
+    " more is written: docs/operations.md, A deploy"
+)
 MIGRATED_HINT = "nothing is to be done if this version migrates it as follows"
 PARTED_HINT = (
     "look for a read that changes something, a clock, chance, or an export whose order varies, and mend it by a deploy,"

@@ -302,7 +302,7 @@ class DirectoryDriver:
                     _add(archive, path, self._directory, names)
         # All at once, not file by file: SQLite moves what is in its log to the database when the last reader goes.
         if changed := _stamps(self._directory) ^ before:
-            raise Misbehaviour(f"the service writes to {min(changed)[0]} while no call is under way")
+            raise Misbehaviour(f"the service writes to {min(changed)[0]} between two ordered calls")
 
     def restore(self, size: int, pieces: Iterator[bytes]) -> None:
         """Make a new directory of the archive, and put it into the place of the old one."""

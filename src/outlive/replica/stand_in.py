@@ -55,7 +55,7 @@ from outlive.types import NO_BASE, Base, Batch, Index, Membership, Outcome, Repl
 from outlive.wire import decode_batch
 
 ALONE = ReplicaId(0)
-INCOMPLETE = f"{MISSING_STATE}, a read that changes state, or copies that had parted before"
+INCOMPLETE = f"{MISSING_STATE}, a read that changes state (give it an ordered route), or copies that had parted before"
 OTHERS_NAMED_MAX = 4
 """So many further places are named that are unlike the first and each other."""
 STARTS_MAX = 3

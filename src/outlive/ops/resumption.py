@@ -1,0 +1,132 @@
+"""Where the copies of a run start: at the snapshots that the last run left, or further back in the log.
+
+Either may be the only one that holds an answered write. So where they differ the operator chooses, and the choice holds
+for all copies: one that started elsewhere would part from the others. The steps, in their order:
+
+    when                                             then
+    --trust log                                      the snapshots are put aside, as far as all logs reach back
+    there are drills                                 the last snapshot is cross-checked
+    --trust snapshot                                 all get it, and the logs are cut there; refused if it is in doubt
+    else, it is not what the log leads to            the run is refused
+    else, it is in doubt, and the service changed    that version's are put aside: nobody could check them later
+    else, it has passed, and most have it            those that are behind get it: theirs was not checked
+
+A deploy takes only the check and the refusals from here. The rest is in `rundir.RunDirectory.admit`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from outlive.config import RunConfig
+from outlive.errors import IdentityRefused, Misuse, OutliveError
+from outlive.ops.cross_check import check_snapshots, unchecked
+from outlive.ops.rundir import ClusterInfo, RunDirectory, Trust
+from outlive.ops.version import Version, go_by_log, go_by_snapshot, newest_snapshot, share_agreed_snapshot, where_parted
+
+BY_LOG = "the log is executed instead, and those snapshots are moved to snapshots.unused"
+NOT_BY_LOG = (
+    "warning: --trust log changes nothing: there is no snapshot that every replica's log can stand in for - if only one"
+    " log is cut that far, see docs/snapshots.md, The cross-check"
+)
+UNLIKE_HINT = (
+    "if state was lost, as by a SIGTERM to the service or a deleted file, run the last version with --trust log; to"
+    " keep what a read, a timer or another environment has put there, add --trust snapshot; if it means nothing, name"
+    " it with --snapshot-ignore"
+)
+
+
+class Resumption:
+    """Prepares the stopped replicas in `directory` for a `run` by requests, and tells the user by `note`."""
+
+    def __init__(
+        self, run: RunConfig, directory: RunDirectory, note: Callable[[str], None], trust: Trust | None
+    ) -> None:
+        self.differed: dict[str, str] = {}
+        """By name, the copies that had parted when this run began, and where."""
+        self.unchecked = ""
+        """The warning for a cross-check that came to no result."""
+        self._run, self._directory, self._note, self._trust = run, directory, note, trust
+        self._ignored = run.snapshot.ignore
+
+    def prepare(self, cluster: ClusterInfo, version: Version, *, keep_log: bool) -> ClusterInfo:
+        """Return the cluster, with any new doubt. Raises IdentityRefused, Misuse or StorageBroken."""
+        driver = "directory" if self._run.state == "directory" else self._run.snapshot.driver
+        is_other = cluster.versions[:1] != [version]
+        is_deploy, has_drills = is_other and not keep_log, driver != "none" and self._run.snapshot.drill
+        self._directory.refuse_other_driver(cluster, driver, drops_log=is_deploy or self._trust == "snapshot")
+        if not cluster.versions:
+            return cluster
+        if self._trust == "log":
+            self._trust_log(cluster, is_deploy=is_deploy)
+        result = self._check(cluster, is_deploy=is_deploy) if has_drills else ""
+        if result == "not_restored":
+            cluster = msgspec.structs.replace(cluster, snapshots_doubted=True)
+        if self._trust == "snapshot" and not is_deploy:
+            self._trust_snapshot(cluster)
+        elif has_drills and not is_deploy:
+            if self._run.state != "contract":  # which goes on from its own state
+                self._follow_check(cluster, result, is_other=is_other)
+            self._compare(cluster)
+        return cluster
+
+    def _trust_log(self, cluster: ClusterInfo, *, is_deploy: bool) -> None:
+        if is_deploy:
+            raise Misuse("--trust log, and a deploy drops the log", "first run the last version with that flag")
+        self._note(BY_LOG if go_by_log(self._directory.stopped(cluster)) else NOT_BY_LOG)
+
+    def _check(self, cluster: ClusterInfo, *, is_deploy: bool) -> str:
+        """Return the result of the cross-check; empty if there was nothing to check."""
+        replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
+        report = check_snapshots(replicas, last, self._run, self._note, drops_log=is_deploy)
+        self.unchecked = unchecked(report)
+        if report is not None and report.result == "unlike_log" and self._trust != "snapshot":
+            what = f"the last snapshot and the log differ in {report.why} - {self._directory.path}"
+            raise IdentityRefused(what, UNLIKE_HINT)
+        return "" if report is None else report.result
+
+    def _trust_snapshot(self, cluster: ClusterInfo) -> None:
+        replicas = self._directory.stopped(cluster)
+        newest = newest_snapshot(replicas)
+        if newest is None:
+            raise Misuse("--trust snapshot, and there is no snapshot", "leave that flag out")
+        if cluster.snapshots_doubted or self._lack_state(cluster, newest.manifest.version):
+            what = "--trust snapshot would cut the log, but the snapshots have failed a restore, a drill or the check"
+            raise IdentityRefused(what, "leave that flag out, or use --trust log; then mend the export or the restore")
+        kept = self._directory.copy_logs(cluster, replicas)
+        go_by_snapshot(replicas, self._ignored)
+        undo = f"to undo that and all later writes, run the last version with --data-dir {kept} --trust log"
+        self._note(f"all copies start from the last snapshot, as at a deploy; {undo}")
+
+    def _follow_check(self, cluster: ClusterInfo, result: str, *, is_other: bool) -> None:
+        """If nothing has changed, the sidecars see to doubtful snapshots: they go on from the log, and say why."""
+        replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
+        if result == "not_restored":
+            retires = is_other or cluster.restore_settings != restore_settings(self._run)
+        else:  # once that read is ignored, they would count as sound
+            retires = is_other and self._lack_state(cluster, last)
+        if retires and go_by_log(replicas, last):
+            self._note(BY_LOG)
+            self.unchecked = ""
+        elif result == "passed" and len({held[0].index for one in replicas if (held := one.held())}) > 1:
+            try:
+                share_agreed_snapshot(replicas, self._ignored)
+            except OutliveError as error:  # a full disk is no reason not to start
+                self._note(f"warning: {error.what}")
+
+    def _lack_state(self, cluster: ClusterInfo, version: str) -> bool:
+        """Say whether the snapshots of a version are known to leave state out."""
+        return any(one.misread(version, self._ignored).found for one in self._directory.stopped(cluster))
+
+    def _compare(self, cluster: ClusterInfo) -> None:
+        try:
+            self.differed = where_parted(self._directory.stopped(cluster), self._ignored)
+        except (OutliveError, OSError) as error:  # as for a full disk
+            self._note(f"warning: the last snapshots can't be compared: {error}")
+
+
+def restore_settings(run: RunConfig) -> list[str]:
+    """Return those that say when and how the service is given a snapshot."""
+    return [run.ready, run.snapshot.put, *run.snapshot.restore]

@@ -1,0 +1,73 @@
+"""Where the copies of a run start, by what the check finds and what the operator trusts."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+
+import msgspec
+import pytest
+from tests.replica.parts import batch_of, command
+from tests.storage.made import made
+from tests.storage.spoiling import BALLOT
+
+from outlive.config import RunConfig, SnapshotConfig
+from outlive.consensus.core import Persist
+from outlive.errors import IdentityRefused, Misuse
+from outlive.ops import resumption
+from outlive.ops.rundir import RunDirectory, Trust
+from outlive.ops.version import Version
+from outlive.replica.stand_in import DrillReport
+from outlive.storage.lmdb import LmdbStore
+from outlive.storage.snapshots import SnapshotStore
+from outlive.types import Vote
+
+VERSION = Version(["one"], {})
+
+
+class Left:
+    """Two requests that are chosen, and a vote for a third. The last snapshot of r3 is behind by one."""
+
+    def __init__(self, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.directory, self._monkeypatch = RunDirectory(path), monkeypatch
+        self.cluster = self.directory.admit(self.directory.cluster(3, "sync", "paxos"), VERSION)
+        self.replicas = self.directory.stopped(self.cluster)
+        votes = [(slot, Vote(BALLOT, batch_of(command(slot)))) for slot in (1, 2, 3)]
+        for replica, slot in zip(self.replicas, (2, 2, 1), strict=True):
+            with closing(LmdbStore(*replica)) as store:
+                store.commit([Persist(1, BALLOT, votes, 2)])
+            snapshots = SnapshotStore(replica.directory / "snapshots", self.cluster.cluster)
+            made(snapshots, slot, b"[]", cluster=self.cluster.cluster, version=VERSION.digest)
+
+    def resume(self, result: str, trust: Trust | None = None, *, has_driver: bool = True) -> list[int]:
+        """Return the slot at which each copy starts, after a check with this result."""
+        report = msgspec.convert({"result": result}, DrillReport)
+        self._monkeypatch.setattr(resumption, "check_snapshots", lambda *_, **__: report)
+        run = RunConfig(snapshot=SnapshotConfig(driver="http" if has_driver else "none"))
+        resumption.Resumption(run, self.directory, print, trust).prepare(self.cluster, VERSION, keep_log=False)
+        return [replica.held()[0].slot for replica in self.replicas]
+
+
+@pytest.fixture
+def left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Left:
+    return Left(tmp_path, monkeypatch)
+
+
+def test_a_copy_that_is_behind_gets_only_a_snapshot_that_has_passed(left: Left) -> None:
+    assert left.resume("unclear") == [2, 2, 1]
+    assert left.resume("passed") == [2, 2, 2]
+
+
+def test_a_snapshot_is_trusted_even_if_the_check_can_tell_nothing(left: Left) -> None:
+    assert left.resume("unclear", "snapshot") == [2, 2, 2]
+    assert [replica.log_start() for replica in left.replicas] == [2, 2, 2]
+    assert (before := RunDirectory(left.directory.path / "before-1").known_cluster())
+    assert before.left_at == 2, "a write there may take the place of the vote"
+
+
+def test_no_log_is_cut_for_a_snapshot_that_would_not_be_restored(left: Left) -> None:
+    with pytest.raises(IdentityRefused, match="failed a restore"):
+        left.resume("not_restored", "snapshot")
+    with pytest.raises(Misuse, match="taken by driver http"):
+        left.resume("passed", "snapshot", has_driver=False)
+    assert left.replicas[0].log_start() == 0
