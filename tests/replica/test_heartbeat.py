@@ -7,6 +7,7 @@ import contextlib
 import errno
 import os
 import signal
+import socket
 import sys
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
@@ -312,3 +313,10 @@ async def test_no_write_waits_for_a_sign_of_a_service_that_gives_none(monkeypatc
     address = free_address()
     async with await asyncio.start_server(serve, *split_address(address)), asyncio.timeout(20):
         assert not await Heartbeat(address, "", lambda: False, never).is_silent_now()
+
+
+async def test_a_full_queue_holds_no_question_up() -> None:
+    host, port = split_address(free_address())
+    with socket.create_server((host, port), backlog=0), socket.create_connection((host, port)):
+        async with asyncio.timeout(20):
+            assert await lack(host, port, "", must_react=True) == "it takes no new connection"

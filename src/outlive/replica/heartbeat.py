@@ -6,7 +6,7 @@ GET of that is answered with 2xx. From then on the heartbeat takes any status fo
 
 Any other service is told on a new connection that nothing more will come, and closes it if it lives. That is no
 request, so it changes nothing and stands in no access log. A service that never closes it (one on hypercorn) can't be
-judged like that, and is not suspected. Nor is any while it has other work: `wiring.Copy._sign_is_due` has a table.
+judged like that, and is not suspected. `wiring.Copy._sign_is_due` has a table of when a busy one is asked.
 A write that waits shows a hang by itself: see `recovery`.
 
     who asks                       when                       with a ready path   without one
@@ -53,9 +53,17 @@ async def listens(host: str, port: int) -> bool | None:
     return True if True in answers else None if None in answers else False
 
 
+async def _connect(host: str, port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Our own questions may fill the queue of a service that loads. The kernel would then retry ever more rarely."""
+    async with asyncio.timeout(limits.SERVICE_SIGN_SECONDS_MAX):
+        return await asyncio.open_connection(host, port)
+
+
 async def _accepts(address: str, port: int) -> bool | None:
     try:
-        _, writer = await asyncio.open_connection(address, port)
+        _, writer = await _connect(address, port)
+    except TimeoutError:  # its queue is full
+        return True
     except OSError as error:  # localhost may stand for ::1 as well, though IPv6 is off
         has_no_ipv6 = ":" in address and error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
         return False if has_no_ipv6 or isinstance(error, ConnectionRefusedError) else None
@@ -70,7 +78,7 @@ async def missing_sign(host: str, port: int, ready: str) -> str:
 
     Raises OSError if there is no connection to it.
     """
-    reader, writer = await asyncio.open_connection(host, port)
+    reader, writer = await _connect(host, port)
     try:
         if not ready:
             return "" if await _hangs_up(reader, writer) else "it does nothing with a new connection"
@@ -133,6 +141,8 @@ async def lack(host: str, port: int, ready: str, *, must_react: bool = False) ->
         missing = await missing_sign(host, port, ready)
         if missing and must_react and not ready and await _answers_at_all(host, port):
             return ""
+    except TimeoutError:
+        missing = "it takes no new connection"
     except OSError as error:
         missing = f"it can't be reached: {error}"
     if missing and (ready or must_react):
@@ -147,7 +157,7 @@ async def _answers_at_all(host: str, port: int) -> bool:
     A handler may take any request for a write, which only this copy would hold. Servers are lenient in different
     places: Python's own takes any length.
     """
-    reader, writer = await asyncio.open_connection(host, port)
+    reader, writer = await _connect(host, port)
     try:
         status = await _status(reader, writer, join_address(host, port), _BAD_REQUEST, _BAD_LENGTH)
         return bool(status) or reader.at_eof()
@@ -161,8 +171,7 @@ async def gives_sign(host: str, port: int, path: str) -> bool | None:
     None if it can't be asked. We may be out of descriptors, and the end of a service is told by its process.
     """
     try:
-        async with asyncio.timeout(limits.SERVICE_SIGN_SECONDS_MAX):
-            reader, writer = await asyncio.open_connection(host, port)
+        reader, writer = await _connect(host, port)
     except TimeoutError:  # a hung service lets clients queue until there is no room
         return False
     except OSError:
