@@ -169,14 +169,14 @@ def test_a_run_without_drills_does_not_turn_off_the_check_of_the_next(tmp_path: 
     assert "leave state out" in note
 
 
-@pytest.mark.parametrize("fault", ["damaged", "cut"])
+@pytest.mark.parametrize("fault", ["damaged", "cut", "no start"])
 def test_a_replica_that_cannot_be_checked_hides_no_other(tmp_path: Path, fault: str) -> None:
     for name in "ab":
         (tmp_path / name).mkdir()
     first, sound = left(tmp_path / "a"), left(tmp_path / "b")
-    if fault == "cut":
+    if slot := {"cut": 2, "no start": 1}.get(fault):
         with closing(LmdbStore(*first)) as store:
-            store.commit([Persist(1, BALLOT, (), 2, None, Base(2, 2, BALLOT))])
+            store.commit([Persist(1, BALLOT, (), 2, None, Base(slot, slot, BALLOT))])
     else:
         with first.held()[0].path.open("r+b") as file:
             file.write(b"??")

@@ -249,7 +249,14 @@ async def test_an_emptied_snapshot_is_found_though_a_full_one_is_too_large_to_re
     assert (await checked.report(end=made(checked.store, 2, b"{}", sessions.dump()))).result == "unlike_log"
 
 
-@pytest.mark.parametrize(("state", "result"), [(WHOLE, "unclear"), (b"{}", "unlike_log")])
+@pytest.mark.parametrize(
+    ("state", "result"),
+    [
+        (WHOLE, "unclear"),
+        (b"{}", "unlike_log"),
+        (json.dumps(json.loads(WHOLE) | {"orders": []}).encode(), "unlike_log"),
+    ],
+)
 async def test_a_request_that_had_failed_excuses_no_emptied_snapshot(
     checked: Checked, state: bytes, result: str
 ) -> None:

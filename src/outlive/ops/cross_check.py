@@ -82,7 +82,7 @@ def unchecked(report: DrillReport | None) -> str:
     return (
         f"the version that ran last could not be checked against the log: {report.why}"
         " - a copy that starts from its snapshot lacks what the export forgets, so check the data, and its id counters,"
-        " before you write; --trust log executes the log instead"
+        " before you write; --trust log executes the log instead, after a deploy only in its before-N"
     )
 
 
@@ -94,7 +94,9 @@ def _to_check(newest: Stopped, takers: Sequence[Stopped], ignored: Sequence[str]
         alike = [one for one in alike if one not in parted]
     for one in dict.fromkeys((newest, *alike)):
         with contextlib.suppress(StorageBroken):  # its sidecar says so, and another log will do
-            if one.log_start() < one.held()[0].slot:
+            start = one.log_start()
+            can_begin = not start or ((first := one.snapshot(start)) is not None and first.slot == start)
+            if can_begin and start < one.held()[0].slot:
                 return one
     return newest
 
