@@ -138,7 +138,8 @@ def _alone(survivor: ReplicaId, before: Membership, recovered: Recovered) -> Mem
     if not before.members:
         raise Misuse(f"the store of replica {survivor} is empty", "rescue one that still has its data")
     if survivor not in before.members:
-        raise Misuse(f"replica {survivor} is no member of the cluster: {before.members} are", "rescue one of these")
+        what = f"replica {survivor} is no member of the cluster as far as its log reaches, where {before.members} are"
+        raise Misuse(what, "rescue one that was a voter at the end, or put a backup back")
     if before.members == (survivor,):
         return before
     return Membership(before.version + 1, (survivor,), (), addresses, before.last_id, before.voters)
