@@ -168,6 +168,17 @@ def test_the_operator_chooses_between_a_last_snapshot_and_a_log_that_differ(clus
     eventually(lambda: "cluster.json is gone" in refused.log(), 5, "it says why")
 
 
+def test_an_emptied_snapshot_counts_if_the_operator_trusts_it(clusters: Clusters) -> None:
+    cluster = clusters.start((*ITEMS, "items"), *DIRECTORY)
+    assert post(cluster, "one") == 201
+    cluster.settled()
+    for file in cluster.data_dir.glob("r*/app/*"):
+        file.unlink()
+    assert cluster.stop() == 0
+    cluster = clusters.start((*ITEMS, "items"), *DIRECTORY, "--trust", "snapshot")
+    assert (items(cluster), cluster.stop()) == ([], 0)
+
+
 def test_a_snapshot_that_was_trusted_holds_for_later_runs_and_for_newcomers(clusters: Clusters) -> None:
     command, options = (*ITEMS, "items"), (*DIRECTORY, "--replicas", "1")
     cluster = clusters.start(command, *options)
@@ -177,6 +188,7 @@ def test_a_snapshot_that_was_trusted_holds_for_later_runs_and_for_newcomers(clus
     cluster = clusters.start(command, *options, "--trust", "snapshot")
     assert (post(cluster, "two"), cluster.stop()) == (201, 0)
     cluster = clusters.start(command, *options)
+    assert items(cluster) == ["mended", "two"]
     subprocess.run([sys.executable, "-m", "outlive", "members", "add", "--data-dir", cluster.data_dir], check=True)
     cluster.settled()
     assert [json.loads(file.read_text()) for file in cluster.data_dir.glob("r*/app/items")] == [["mended", "two"]] * 2
