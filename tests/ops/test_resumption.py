@@ -14,7 +14,7 @@ from tests.storage.spoiling import BALLOT
 from outlive.config import RunConfig, SnapshotConfig
 from outlive.consensus.core import Persist
 from outlive.errors import IdentityRefused, Misuse
-from outlive.ops import resumption
+from outlive.ops import resumption, version
 from outlive.ops.rundir import RunDirectory, Trust
 from outlive.ops.version import Version
 from outlive.replica.stand_in import DrillReport
@@ -71,3 +71,14 @@ def test_no_log_is_cut_for_a_snapshot_that_would_not_be_restored(left: Left) -> 
     with pytest.raises(Misuse, match="taken by driver http"):
         left.resume("passed", "snapshot", has_driver=False)
     assert left.replicas[0].log_start() == 0
+
+
+@pytest.mark.parametrize(("state", "parted"), [(b"[]", ["r3"]), (b"[1,2,4]", [])])
+def test_large_snapshots_are_compared_if_their_sizes_are_far_apart(
+    left: Left, monkeypatch: pytest.MonkeyPatch, state: bytes, parted: list[str]
+) -> None:
+    monkeypatch.setattr(version, "COMPARED_BYTES_MAX", 4)
+    cluster = left.cluster.cluster
+    for replica, own in zip(left.replicas, (b"[1,2,3]", b"[1,2,3]", state), strict=True):
+        made(SnapshotStore(replica.directory / "snapshots", cluster), 3, own, cluster=cluster)
+    assert [*version.where_parted(left.replicas, ())] == parted

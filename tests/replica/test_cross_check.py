@@ -249,18 +249,9 @@ async def test_an_emptied_snapshot_is_found_though_a_full_one_is_too_large_to_re
     assert (await checked.report(end=made(checked.store, 2, b"{}", sessions.dump()))).result == "unlike_log"
 
 
-@pytest.mark.parametrize(
-    ("state", "result"),
-    [
-        (WHOLE, "unclear"),
-        (b"{}", "unlike_log"),
-        (json.dumps(json.loads(WHOLE) | {"orders": []}).encode(), "unlike_log"),
-    ],
-)
-async def test_a_request_that_had_failed_excuses_no_emptied_snapshot(
-    checked: Checked, state: bytes, result: str
-) -> None:
+@pytest.mark.parametrize("state", [WHOLE, b"{}", json.dumps(json.loads(WHOLE) | {"orders": []}).encode()])
+async def test_a_request_that_had_failed_excuses_no_difference(checked: Checked, state: bytes) -> None:
     sessions = SessionTable()
     sessions.store(3, command(3), Outcome(500, b"", b""))
     end = made(checked.store, 4, state.replace(b'"likes": 2', b'"likes": 7'), sessions.dump())
-    assert (await checked.report(end=end)).result == result
+    assert (await checked.report(end=end)).result == "unlike_log"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import re
 import shutil
@@ -212,6 +213,8 @@ def node_modules() -> Path:
     ensure("node", "npm")
     installed = APPS / "node" / "node_modules"
     record, lock = installed / ".package-lock.json", APPS / "node" / "package-lock.json"
-    if not record.exists() or record.stat().st_mtime < lock.stat().st_mtime:
-        subprocess.run(["npm", "ci", "--no-audit", "--no-fund", "--silent"], cwd=lock.parent, check=True)
+    with lock.open() as held:
+        fcntl.flock(held, fcntl.LOCK_EX)  # two installs at once leave a broken directory
+        if not record.exists() or record.stat().st_mtime < lock.stat().st_mtime:
+            subprocess.run(["npm", "ci", "--no-audit", "--no-fund", "--silent"], cwd=lock.parent, check=True)
     return installed

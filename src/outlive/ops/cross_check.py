@@ -18,7 +18,7 @@ from outlive.config import RunConfig, SidecarConfig, load_sidecar
 from outlive.durable import remove_tree
 from outlive.errors import IdentityRefused, Misuse, OutliveError, StorageBroken
 from outlive.ops import drill
-from outlive.ops.version import COMPARED_BYTES_MAX, Stopped, most_alike
+from outlive.ops.version import Stopped, are_worth_comparing, leaves_state_out, most_alike, newest_holders
 from outlive.replica.drill import WORK
 from outlive.replica.misread import Misread
 from outlive.replica.stand_in import DrillReport
@@ -45,7 +45,7 @@ def check_snapshots(
     """
     ignored = run.snapshot.ignore
     takers = [one for one in replicas if (newest := one.snapshot()) and newest.manifest.version == version]
-    if not takers or any(one.misread(version, ignored).found for one in replicas):
+    if not takers or leaves_state_out(replicas, version, ignored):
         return None
     replica = max(takers, key=lambda one: one.held()[0].slot)
     try:
@@ -88,15 +88,14 @@ def unchecked(report: DrillReport | None) -> str:
 
 def _to_check(newest: Stopped, takers: Sequence[Stopped], ignored: Sequence[str], *, drops_log: bool) -> Stopped:
     """Return one that has the last snapshot as most have it, and if possible a log that leads up to it."""
-    alike = [one for one in takers if one.held()[0].index == newest.held()[0].index]
-    if drops_log or newest.held()[0].service_size <= COMPARED_BYTES_MAX:
+    alike = newest_holders(takers)
+    if drops_log or are_worth_comparing(alike):
         newest, parted = most_alike(alike, ignored)
         alike = [one for one in alike if one not in parted]
     for one in dict.fromkeys((newest, *alike)):
         with contextlib.suppress(StorageBroken):  # its sidecar says so, and another log will do
             start = one.log_start()
-            can_begin = not start or ((first := one.snapshot(start)) is not None and first.slot == start)
-            if can_begin and start < one.held()[0].slot:
+            if (not start or one.snapshot_at(start)) and start < one.held()[0].slot:
                 return one
     return newest
 

@@ -24,7 +24,15 @@ from outlive.config import RunConfig
 from outlive.errors import IdentityRefused, Misuse, OutliveError
 from outlive.ops.cross_check import check_snapshots, unchecked
 from outlive.ops.rundir import ClusterInfo, RunDirectory, Trust
-from outlive.ops.version import Version, go_by_log, go_by_snapshot, newest_snapshot, share_agreed_snapshot, where_parted
+from outlive.ops.version import (
+    Version,
+    go_by_log,
+    go_by_snapshot,
+    leaves_state_out,
+    newest_snapshot,
+    share_agreed_snapshot,
+    where_parted,
+)
 
 BY_LOG = "the log is executed instead, and those snapshots are moved to snapshots.unused"
 NOT_BY_LOG = (
@@ -92,7 +100,7 @@ class Resumption:
         newest = newest_snapshot(replicas)
         if newest is None:
             raise Misuse("--trust snapshot, and there is no snapshot", "leave that flag out")
-        if cluster.snapshots_doubted or self._lack_state(cluster, newest.manifest.version):
+        if cluster.snapshots_doubted or leaves_state_out(replicas, newest.manifest.version, self._ignored):
             what = "--trust snapshot would cut the log, but the snapshots have failed a restore, a drill or the check"
             raise IdentityRefused(what, "leave that flag out, or use --trust log; then mend the export or the restore")
         kept = self._directory.copy_logs(cluster, replicas)
@@ -106,7 +114,7 @@ class Resumption:
         if result == "not_restored":
             retires = is_other or cluster.restore_settings != restore_settings(self._run)
         else:  # once that read is ignored, they would count as sound
-            retires = is_other and self._lack_state(cluster, last)
+            retires = is_other and leaves_state_out(replicas, last, self._ignored)
         if retires and go_by_log(replicas, last):
             self._note(BY_LOG)
             self.unchecked = ""
@@ -115,10 +123,6 @@ class Resumption:
                 share_agreed_snapshot(replicas, self._ignored)
             except OutliveError as error:  # a full disk is no reason not to start
                 self._note(f"warning: {error.what}")
-
-    def _lack_state(self, cluster: ClusterInfo, version: str) -> bool:
-        """Say whether the snapshots of a version are known to leave state out."""
-        return any(one.misread(version, self._ignored).found for one in self._directory.stopped(cluster))
 
     def _compare(self, cluster: ClusterInfo) -> None:
         try:

@@ -40,7 +40,9 @@ from outlive.wire import decode_batch
 NAMES_MAX = 5
 """Changed files that a refusal names."""
 COMPARED_BYTES_MAX = 32 << 20
-"""Larger snapshots are not compared at an ordinary start, for which all clients wait."""
+"""All clients wait for an ordinary start. So it compares larger snapshots only if their sizes are far apart."""
+SIZE_RATIO_MAX = 1.1
+"""Equal databases may differ by that much, for each is laid out by its own history."""
 
 
 class Version(msgspec.Struct, frozen=True):
@@ -105,6 +107,11 @@ class Stopped(NamedTuple):
     def snapshot(self, until: Slot | None = None) -> Snapshot | None:
         """Return the newest snapshot, up to a slot, that can be read. Damaged ones are put aside."""
         return store.newest_sound(until) if (store := self._snapshots()) else None
+
+    def snapshot_at(self, slot: Slot) -> Snapshot | None:
+        """Return the snapshot of that very slot, if it can be read."""
+        snapshot = self.snapshot(slot)
+        return snapshot if snapshot and snapshot.slot == slot else None
 
     def held(self) -> tuple[Snapshot, ...]:
         """Return its snapshots, newest first, without reading their state."""
@@ -298,6 +305,11 @@ def newest_snapshot(replicas: Sequence[Stopped]) -> Snapshot | None:
     return max(filter(None, snapshots), key=lambda snapshot: snapshot.slot, default=None)
 
 
+def leaves_state_out(replicas: Sequence[Stopped], version: str, ignored: Sequence[str]) -> bool:
+    """Say whether any of them knows that of a version's snapshots."""
+    return any(replica.misread(version, ignored).found for replica in replicas)
+
+
 def go_by_log(replicas: Sequence[Stopped], version: str | None = None) -> bool:
     """Put aside the snapshots that every log can stand in for, or only those of a `version`. False if there are none.
 
@@ -325,7 +337,7 @@ def go_by_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -> None:
     """
     present = _present(replicas)
     try:
-        source, _ = most_alike(_newest_holders(present), ignored)
+        source, _ = most_alike(newest_holders(present), ignored)
         base = source.held()[0].manifest.facts.base
         for replica in sorted(present, key=lambda replica: replica == source):
             if replica.log_start() <= base.slot:
@@ -345,7 +357,7 @@ def _not_shared(error: OSError) -> StorageBroken:
     return StorageBroken(what, "make room, and start again")
 
 
-def _newest_holders(replicas: Sequence[Stopped]) -> list[Stopped]:
+def newest_holders(replicas: Sequence[Stopped]) -> list[Stopped]:
     """Return those that can read a snapshot at the highest index that any can."""
     indices = {replica: own.index for replica in replicas if (own := replica.snapshot())}
     return [replica for replica, index in indices.items() if index == max(indices.values())]
@@ -355,7 +367,7 @@ def _first_sound(replicas: Sequence[Stopped], first: Slot) -> Snapshot | None:
     """Return the oldest snapshot from that slot on that any of them can read; of several, the first replica's."""
     for slot in sorted({one.slot for replica in replicas for one in replica.held() if one.slot >= first}):
         for replica in replicas:
-            if (snapshot := replica.snapshot(slot)) and snapshot.slot == slot:
+            if snapshot := replica.snapshot_at(slot):
                 return snapshot
     return None
 
@@ -380,7 +392,7 @@ def share_agreed_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -
 
 def _agreed_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -> Snapshot | None:
     """Return the newest snapshot if most replicas have an equal one, as after an end in good order."""
-    if not (holders := _newest_holders(replicas)):
+    if not (holders := newest_holders(replicas)):
         return None
     source, parted = most_alike(holders, ignored)
     return source.snapshot() if 2 * (len(holders) - len(parted)) > len(replicas) else None
@@ -402,18 +414,24 @@ def most_alike(replicas: Sequence[Stopped], ignored: Sequence[str]) -> tuple[Sto
     return min(differing.items(), key=lambda item: (len(item[1]), -slots.get(item[0], 0)))
 
 
+def are_worth_comparing(replicas: Sequence[Stopped]) -> bool:
+    """Say whether an ordinary start compares the newest snapshots of these."""
+    sizes = [replica.held()[0].service_size for replica in replicas]
+    return max(sizes) <= COMPARED_BYTES_MAX or max(sizes) > min(sizes) * SIZE_RATIO_MAX
+
+
 def where_parted(replicas: Sequence[Stopped], ignored: Sequence[str]) -> dict[str, str]:
     """Say by name where a copy's last snapshot differs from that of most, at one index. Raises OSError, OutliveError.
 
     A drill would find that too, but a service with few writes may not have one for months.
     """
     newest = {one: held[0] for one in replicas if (held := one.held())}
-    if not newest or any(own.service_size > COMPARED_BYTES_MAX for own in newest.values()):
+    if not newest:
         return {}
     last = max((own.index, own.manifest.version) for own in newest.values())
     alike = (one for one, own in newest.items() if (own.index, own.manifest.version) == last)
     holders = [one for one in alike if (sound := one.snapshot()) and sound.hash == newest[one].hash]
-    if len(holders) < 2:
+    if len(holders) < 2 or not are_worth_comparing(holders):
         return {}
     source, parted = most_alike(holders, ignored)
     return {one.name: f"from {source.name} in {where}" for one, where in parted.items()}

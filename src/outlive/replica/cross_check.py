@@ -119,9 +119,6 @@ async def _unlike_log(
         return None
     if stand_in.misanswered(replay, living, log):
         raise Misbehaviour(f"it differs in {places[0]}, but the replay also gave other answers than the copies")
-    has_less = places[0].only_in == "one" or end.service_size < replay.state.service_size
-    if replay.left_out and not has_less:  # what is missing is too grave for a mere warning
-        raise Misbehaviour(f"it differs in {places[0]}, but a request that had failed may have left that")
     again, restored = await replay_without(replay.left_out), await stand_in.carry_on(end)
     by_chance = {*map(str, stand_in.all_between(replay.state, again.state))}
     lasting = stand_in.all_between(replay.state, restored.state)
