@@ -531,3 +531,19 @@ async def test_a_hang_is_told_for_a_sample_read_may_have_caused_it() -> None:
         await until(lambda: told)
     finally:
         await copy.close()
+
+
+async def test_a_slow_command_is_not_named_for_the_timer_of_an_earlier_one(copy: Copy) -> None:
+    """That timer outlasts the usual rests, and then always fires while the slow one is executed."""
+    with_timer = ends_later(copy, b"1", 1.1)
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        await asyncio.sleep(1 if request.body == b"2" else 0)
+        await with_timer(request, writer)
+
+    copy.tiny.answer = answer
+    copy.deliver(1, 2)
+    with capture_logs() as said:
+        copy.run()
+        await until(lambda: copy.majority.rulings.fatal or any("by itself" in one["event"] for one in said), 30)
+    assert copy.majority.rulings.fatal is None

@@ -77,6 +77,9 @@ class Inquest:
         """Which of DUMMIES is sent next."""
         self._deaths = 0
         """How often the service outlived a rest before `_last`, the only one that is left, and ended after it."""
+        self._tested_at = self._lasted = 0.0
+        """When it got that command, and how long it lived then. The next rest is longer by that: an earlier timer
+        would else fire during a slow command each time."""
         self._command: Command | None = None
         """The one at `_last`, once it is tested."""
         self._answered: deque[Index] = deque([0])
@@ -113,6 +116,7 @@ class Inquest:
         if cleared < last:
             if self._last - self._cleared == 1 and self._is_narrowing:
                 self._deaths = min(self._deaths + 1, limits.DEATHS_MAX)
+                self._lasted = self._loop.time() - self._tested_at
             self._cleared, self._last, self._ends = cleared, last, self._ends + 1
             self._tell()
         elif self.has_sent_dummy and self._dummy + 1 < len(DUMMIES):
@@ -136,11 +140,12 @@ class Inquest:
         if self._is_narrowing and self._last - self._cleared > 1:
             index = (self._cleared + self._last) // 2
         elif self._is_narrowing:
-            await self._rest(self._cleared, limits.REST_SECONDS * 2**self._deaths)
+            await self._rest(self._cleared, limits.REST_SECONDS * 2**self._deaths + self._lasted)
             if self._dummy_at != self._last and not self._applier.majority.agreement.in_contract_state:
                 await self._send_dummy()
                 return
             self._command = self._applier.waiting(self._last)
+        self._tested_at = self._loop.time()
         await self._rest(index, limits.REST_SECONDS)
         self._cleared = index
 
@@ -180,6 +185,6 @@ class Inquest:
 
     def _close(self) -> None:
         """Nothing is under inquest any more."""
-        self._cleared = self._last = self._ends = self._dummy_at = self._dummy = self._deaths = 0
+        self._cleared = self._last = self._ends = self._dummy_at = self._dummy = self._deaths = self._lasted = 0
         self._rulings.fatal = None
         self._applier.until = FOR_EVER
