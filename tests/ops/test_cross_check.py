@@ -195,3 +195,15 @@ def test_a_version_that_ends_at_each_start_is_given_up_with_its_exit_code(tmp_pa
     file.write_text(dump(msgspec.structs.replace(last, app=msgspec.structs.replace(last.app, command=["false"]))))
     (note,) = notes_on(replica)
     assert "does not come up: it ended with exit code 1" in note
+
+
+def test_a_later_snapshot_does_not_excuse_a_log_that_leads_elsewhere(tmp_path: Path) -> None:
+    """A new member would execute all of it."""
+    replica = left(tmp_path)
+    replica.held()[0].path.unlink()
+    cluster = replica.identity.cluster
+    for slot in (1, 2):
+        snapshots = SnapshotStore(replica.directory / "snapshots", cluster)
+        made(snapshots, slot, b'["old"]', SessionTable().dump(), cluster=cluster, version="one")
+    (note,) = notes_on(replica)
+    assert "not what the log leads to" in note

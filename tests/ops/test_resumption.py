@@ -82,3 +82,19 @@ def test_large_snapshots_are_compared_if_their_sizes_are_far_apart(
     for replica, own in zip(left.replicas, (b"[1,2,3]", b"[1,2,3]", state), strict=True):
         made(SnapshotStore(replica.directory / "snapshots", cluster), 3, own, cluster=cluster)
     assert [*version.where_parted(left.replicas, ())] == parted
+
+
+def test_a_copy_without_a_snapshot_gets_the_one_that_has_passed(left: Left) -> None:
+    left.replicas[2].held()[0].path.unlink()
+    assert left.resume("passed") == [2, 2, 2]
+
+
+def test_where_all_differ_the_largest_is_trusted_and_the_others_are_named(
+    left: Left, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster = left.cluster.cluster
+    for replica, own in zip(left.replicas, (b"[]", b"[1,2]", b"[1]"), strict=True):
+        made(SnapshotStore(replica.directory / "snapshots", cluster), 3, own, cluster=cluster)
+    left.resume("unlike_log", "snapshot")
+    assert b"".join(left.replicas[0].held()[0].service()) == b"[1,2]"
+    assert capsys.readouterr().out.count("differed from r2 in the state, and gets its state") == 2

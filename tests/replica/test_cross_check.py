@@ -111,16 +111,14 @@ class Checked:
             living.execute(one.head.decode(), one.body)
         return made(self.store, len(self._executed), living.execute("GET /snapshot")[0], self._sessions.dump())
 
-    async def report(
-        self, *ignored: str, start: Snapshot | None = None, between: Snapshot | None = None, end: Snapshot | None = None
-    ) -> DrillReport:
+    async def report(self, *ignored: str, start: Snapshot | None = None, end: Snapshot | None = None) -> DrillReport:
         address, work = self.shop.address, self.directory / str(len(self.process.lives))
         driver, samples = HttpDriver(address, "/snapshot", "/snapshot"), Samples(address, ignored)
         stand_in = StandIn(
             work, self.process, driver, samples, CopyOptions(CLUSTER, ALONE, address, work, HttpLimits())
         )
         log = self.log[start.slot if start else 0 :]
-        return await cross_check(stand_in, start, end or self.snapshot(), log, between)
+        return await cross_check(stand_in, start, end or self.snapshot(), log)
 
 
 @pytest.fixture
@@ -207,17 +205,15 @@ async def test_a_snapshot_is_checked_even_if_no_write_has_succeeded(
     assert (await checked.report(end=made(checked.store, 4, state, SessionTable().dump()))).result == result
 
 
-@pytest.mark.parametrize(
-    ("answered", "result"), [(2, "unlike_log"), (8, "unlike_log"), (5, "unclear")], ids=["the log", "between", "none"]
-)
+@pytest.mark.parametrize(("answered", "result"), [(2, "unlike_log"), (5, "unclear")])
 async def test_a_replay_that_answers_wrongly_vouches_for_no_snapshot(
     tmp_path: Path, answered: int, result: str
 ) -> None:
-    """The cases are named after the start from which the second ticket gets the number that its client heard."""
+    """In the replay, the second ticket gets the number 2."""
     checked, sessions = Checked(tmp_path, [b"/tickets"] * 3), SessionTable()
     sessions.store(2, command(2), Outcome(200, b"Location: /tickets/%d\r\n" % answered, b"null"))
-    between, end = made(checked.store, 1, b'{"last_id": 7}'), made(checked.store, 2, b"{}", sessions.dump())
-    assert (await checked.report(between=between, end=end)).result == result
+    end = made(checked.store, 2, b"{}", sessions.dump())
+    assert (await checked.report(end=end)).result == result
 
 
 @pytest.mark.parametrize(
@@ -255,3 +251,22 @@ async def test_a_request_that_had_failed_excuses_no_difference(checked: Checked,
     sessions.store(3, command(3), Outcome(500, b"", b""))
     end = made(checked.store, 4, state.replace(b'"likes": 2', b'"likes": 7'), sessions.dump())
     assert (await checked.report(end=end)).result == "unlike_log"
+
+
+async def test_lost_items_are_named_before_a_changed_count(checked: Checked) -> None:
+    state = json.dumps(json.loads(WHOLE) | {"likes": 7, "orders": []}).encode()
+    report = await checked.report(end=made(checked.store, 4, state, SessionTable().dump()))
+    assert report.why == "/orders (the snapshot has less); /likes"
+
+
+async def test_a_sample_read_shows_what_no_path_of_a_write_does(tmp_path: Path) -> None:
+    checked = Checked(tmp_path, [b"/like"] * 2)
+    checked.shop.forgets = ("likes",)
+    end, samples = checked.snapshot(), Samples(checked.shop.address)
+    assert (await checked.report(end=end)).result == "passed"
+    await checked.shop.start()
+    checked.shop.state["likes"] = 1
+    samples._untold[b"likes"] = b"GET /orders/2 HTTP/1.1\r\nHost: shop\r\n"
+    end.manifest = msgspec.structs.replace(end.manifest, samples=await asyncio.to_thread(samples.take, 1))
+    await checked.shop.stop()
+    assert str((await checked.report(end=end)).difference) == "GET /orders/2, its answer"

@@ -30,6 +30,7 @@ from outlive.ops.version import (
     go_by_snapshot,
     leaves_state_out,
     newest_snapshot,
+    overwritten,
     share_agreed_snapshot,
     where_parted,
 )
@@ -104,7 +105,8 @@ class Resumption:
             what = "--trust snapshot would cut the log, but the snapshots have failed a restore, a drill or the check"
             raise IdentityRefused(what, "leave that flag out, or use --trust log; then mend the export or the restore")
         kept = self._directory.copy_logs(cluster, replicas)
-        go_by_snapshot(replicas, self._ignored)
+        for warning in overwritten(*go_by_snapshot(replicas, self._ignored), kept):
+            self._note(f"warning: {warning}")
         undo = f"to undo that and all later writes, run the last version with --data-dir {kept} --trust log"
         self._note(f"all copies start from the last snapshot, as at a deploy; {undo}")
 
@@ -118,7 +120,7 @@ class Resumption:
         if retires and go_by_log(replicas, last):
             self._note(BY_LOG)
             self.unchecked = ""
-        elif result == "passed" and len({held[0].index for one in replicas if (held := one.held())}) > 1:
+        elif result == "passed" and len({held[0].index if (held := one.held()) else 0 for one in replicas}) > 1:
             try:
                 share_agreed_snapshot(replicas, self._ignored)
             except OutliveError as error:  # a full disk is no reason not to start

@@ -37,11 +37,11 @@ from outlive.ops.version import (
     most_alike,
     move_own_state,
     newest_snapshot,
+    overwritten,
     requests_at_stake,
     share_agreed_snapshot,
     unused,
 )
-from outlive.replica.difference import Difference
 from outlive.replica.stand_in import not_taken_back
 from outlive.storage import Identity
 from outlive.storage.identity import LOCK_NAME as DATA_LOCK_NAME
@@ -433,7 +433,7 @@ class RunDirectory:
         if all(replica.snapshot() for replica in replicas):
             self.kept = self.copy_logs(cluster, replicas)
             source, parted = most_alike(replicas, ignored)
-            self.warnings += [_replaced(replica, source, where, self.kept) for replica, where in parted.items()]
+            self.warnings += overwritten(source, parted, self.kept)
             _have_restored(replicas if self._earlier_version(cluster) else [*parted], self.kept)
             for replica in replicas:
                 replica.keep_only_snapshot_of(source)
@@ -564,12 +564,6 @@ def _earlier_runs(directory: Path) -> Iterator[Path]:
     for before in filter(is_run_directory, sorted(directory.glob("before-*"))):
         yield before
         yield from _earlier_runs(before)
-
-
-def _replaced(replica: Stopped, source: Stopped, where: Difference, kept: Path) -> str:
-    """Most copies may be wrong: one that has parted may have handed its snapshot on to a peer."""
-    name, other = replica.name, source.name
-    return f"{name} differed from {other} in {where}, and gets its state: check that; its own is in {kept / name}"
 
 
 def _have_restored(replicas: Sequence[Stopped], kept: Path) -> None:

@@ -135,8 +135,7 @@ async def _cross_checked(stand_in: StandIn, given: Sequence[Snapshot], replica: 
         return DrillReport("unclear", error.what)
     if not log or log[-1].point < end.slot:
         return DrillReport("unclear", "the log here ends before it")
-    between = next((one for one in given if log[0].point <= one.slot and one.index < end.index), None)
-    return await cross_check(stand_in, start, end, log, between)
+    return await cross_check(stand_in, start, end, log)
 
 
 def _start_for(end: Snapshot, given: Sequence[Snapshot], log_start: Slot) -> Snapshot | None:

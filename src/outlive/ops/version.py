@@ -329,15 +329,15 @@ def go_by_log(replicas: Sequence[Stopped], version: str | None = None) -> bool:
     return True
 
 
-def go_by_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -> None:
-    """Give all the newest snapshot that most have, and cut the logs there. Raises StorageBroken.
+def go_by_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -> tuple[Stopped, dict[Stopped, Difference]]:
+    """Give all the newest snapshot that most have, and cut the logs there. Returns as `most_alike`.
 
     The log leads elsewhere, so a newcomer, or a copy with an older snapshot, would part from the others. Its owner
-    comes last: if this is broken off, the next check finds the same there.
+    comes last: if this is broken off, the next check finds the same there. Raises StorageBroken.
     """
     present = _present(replicas)
     try:
-        source, _ = most_alike(newest_holders(present), ignored)
+        source, parted = most_alike(newest_holders(present), ignored)
         base = source.held()[0].manifest.facts.base
         for replica in sorted(present, key=lambda replica: replica == source):
             if replica.log_start() <= base.slot:
@@ -346,6 +346,7 @@ def go_by_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -> None:
                 replica.drop_log()
     except OSError as error:
         raise _not_shared(error) from error
+    return source, parted
 
 
 def _present(replicas: Sequence[Stopped]) -> list[Stopped]:
@@ -410,8 +411,15 @@ def most_alike(replicas: Sequence[Stopped], ignored: Sequence[str]) -> tuple[Sto
                 differing[one][other] = differing[other][one] = difference
         finally:
             remove_tree(room)  # it may be what has filled the disk
-    slots = {replica: snapshot.slot for replica, snapshot in held}  # a log may start at the latest of equal ones
-    return min(differing.items(), key=lambda item: (len(item[1]), -slots.get(item[0], 0)))
+    # A log may start at the latest of equal ones. Where all differ, the largest is the least likely to be emptied.
+    ranks = {replica: (snapshot.slot, snapshot.service_size) for replica, snapshot in held}
+    return max(differing.items(), key=lambda item: (-len(item[1]), ranks.get(item[0], ())))
+
+
+def overwritten(source: Stopped, parted: Mapping[Stopped, Difference], kept: Path) -> list[str]:
+    """Return a warning for each copy that loses its own state. Most may be wrong, if one has handed its snapshot on."""
+    warning = "{} differed from {} in {}, and gets its state: check that; its own is in {}"
+    return [warning.format(one.name, source.name, where, kept / one.name) for one, where in parted.items()]
 
 
 def are_worth_comparing(replicas: Sequence[Stopped]) -> bool:

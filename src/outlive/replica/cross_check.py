@@ -26,8 +26,8 @@ from typing import NamedTuple
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered
 from outlive.replica.answers import is_lasting_refusal
-from outlive.replica.difference import CLOCK, Difference
-from outlive.replica.samples import place_of
+from outlive.replica.difference import CLOCK, Difference, summary
+from outlive.replica.samples import ANSWER, place_of
 from outlive.replica.sessions import SessionTable
 from outlive.replica.stand_in import DrillReport, NotRestored, Replay, StandIn, like_living, not_taken_back
 from outlive.storage.snapshots import Snapshot
@@ -42,6 +42,7 @@ RESTARTS_MAX = 2
 """On the way. Each adds a start of the service to the start of a run."""
 _FOR_THE_WRITE = re.compile(rb"^(?:content-[\w-]+|if(?:-[\w-]+)?|range|prefer):.*\n", re.IGNORECASE | re.MULTILINE)
 """With a write's conditions, a probe would get 304 or 412 whatever the service holds."""
+_IN_THE_SNAPSHOT = {"one": " (the snapshot has less)", "other": " (the snapshot has more)", "": ""}
 _AN_ID = re.compile(rb"/[^/]*\d[^/]*")
 
 
@@ -57,14 +58,12 @@ class Kind(NamedTuple):
 
 
 async def cross_check(
-    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered], between: Snapshot | None = None
+    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered]
 ) -> DrillReport:
     """Check the export of a service that executes `log` from `start`, or from the beginning, up to `end`.
 
-    `between` is the last snapshot on that way. The copies may have started from it, with another version's defaults.
-    So it is enough if that one leads to `end`.
+    It is not enough that a later snapshot leads to `end`: a new member starts further back, and would part.
     """
-    starts = [start] if between is None else [between, start]
     try:
         kinds = kinds_of_writes(end, log)
         await asyncio.to_thread(stand_in.find_nothing)
@@ -75,10 +74,10 @@ async def cross_check(
         second = (await _differing(stand_in, start, end, log, kinds))[1] if first else {}
         if lost := next((place for answers, place in first.items() if answers in second), None):
             return not_taken_back(lost)
-        unlike = stand_in.between(straight.state, end) and await _unlike_all(stand_in, starts, end, log)
+        unlike = stand_in.between(straight.state, end) and await _unlike_log(stand_in, start, end, log)
     except NotRestored as error:
         with contextlib.suppress(OutliveError, OSError):  # an emptied snapshot may be taken where a full one is not
-            if unlike := await _unlike_all(stand_in, starts, end, log):
+            if unlike := await _unlike_log(stand_in, start, end, log):
                 return DrillReport("unlike_log", f"{unlike} (nor could the export be checked: {error})")
         return DrillReport("not_restored", str(error))
     except (OutliveError, OSError) as error:
@@ -86,28 +85,8 @@ async def cross_check(
     return DrillReport("unlike_log", str(unlike)) if unlike else DrillReport("passed")
 
 
-async def _unlike_all(
-    stand_in: StandIn, starts: Sequence[Snapshot | None], end: Snapshot, log: Sequence[Delivered]
-) -> Difference | None:
-    """Return where `end` differs, unless one of the starts leads to it. Raises Misbehaviour if none can tell."""
-    places, unclear = [], []
-    for start in starts:
-        rest = [entry for entry in log if start is None or entry.point > start.slot]
-        try:
-            if (place := await _unlike_log(stand_in, start, end, rest)) is None:
-                return None
-            places.append(place)
-        except Misbehaviour as error:
-            unclear.append(error)
-    if not places:
-        raise unclear[-1]
-    return places[0]
-
-
-async def _unlike_log(
-    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered]
-) -> Difference | None:
-    """Return where `end` differs from what the log leads to. Raises Misbehaviour if no replay can tell.
+async def _unlike_log(stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered]) -> str:
+    """Say where `end` differs from what the log leads to, if it does. Raises Misbehaviour if no replay can tell.
 
     A place does not count if it differs between two replays, and none does if a restore puts all right.
     """
@@ -116,7 +95,7 @@ async def _unlike_log(
     replay = await like_living(replay_without, living, lambda state: stand_in.between(state, end))
     places = stand_in.all_between(replay.state, end)
     if not places:
-        return None
+        return ""
     if stand_in.misanswered(replay, living, log):
         raise Misbehaviour(f"it differs in {places[0]}, but the replay also gave other answers than the copies")
     again, restored = await replay_without(replay.left_out), await stand_in.carry_on(end)
@@ -124,9 +103,9 @@ async def _unlike_log(
     lasting = stand_in.all_between(replay.state, restored.state)
     places = [place for place in places if str(place) not in by_chance]
     if not places or {*map(str, lasting)} <= by_chance:
-        return None
+        return ""
     if certain := [place for place in places if place.only_in or place.is_in_bytes or place.cause != CLOCK]:
-        return certain[0]
+        return summary(certain, lambda place: f"{place}{_IN_THE_SNAPSHOT[place.only_in]}")
     raise Misbehaviour(f"it differs in {places[0]}, but that may go by the clock")
 
 
@@ -148,6 +127,8 @@ async def _differing(
     for head, expected, got in zip(probes, straight.probed, restarted.probed, strict=True):
         if expected and got and expected != got:
             found[head, expected, got] = place_of(head)
+    if restarted.misread and restarted.misread.at == ANSWER and not straight.misread:
+        found[restarted.misread] = restarted.misread  # the copies would find that only after a deploy
     return straight, found
 
 

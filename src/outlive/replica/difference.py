@@ -21,7 +21,7 @@ import os
 import re
 import sqlite3
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from decimal import Context, Decimal
 from pathlib import Path
@@ -38,6 +38,8 @@ from outlive.storage.snapshots import Snapshot
 WHOLE = "the state"
 ORDER = "the order of its items"
 CHANCE, CLOCK, IDS, DAMAGE = "chance", "the clock", "random ids", "a damaged file"
+OTHERS_NAMED_MAX = 4
+"""So many further places are named that are unlike the first and each other."""
 
 _SQLITE = b"SQLite format 3\0"
 _JOURNAL_MAGIC = bytes.fromhex("d9d505f920a163d7")
@@ -90,7 +92,12 @@ class Difference(msgspec.Struct, frozen=True):
     """Closer, where that can be said: a row, a byte."""
     cause: str
     only_in: Literal["", "one", "other"] = ""
-    """Which of the two states has this place, if not both."""
+    """Which of the two states has this place, or some of its items or rows, if not both."""
+
+    @property
+    def is_one_sided(self) -> bool:
+        """Whether the whole place is missing in a state."""
+        return self.at == _ONE_SIDED
 
     @property
     def is_in_bytes(self) -> bool:
@@ -146,6 +153,16 @@ def gravest_differences(one: Snapshot, other: Snapshot, room: Path, ignored: Seq
     """
     found = itertools.islice(_not_ignored(one, other, room, ignored), _WEIGHED_MAX)
     return sorted(found, key=lambda place: _GRAVEST_FIRST.index(place.only_in))
+
+
+def summary(places: Sequence[Difference], describe: Callable[[Difference], str]) -> str:
+    """Name the first few places that are unlike each other, and count the rest."""
+    kinds: dict[str, Difference] = {}
+    for place in places:
+        kinds.setdefault(place.pattern, place)
+    named = [*kinds.values()][: 1 + OTHERS_NAMED_MAX]
+    more = f", and at least {unnamed} more" if (unnamed := len(places) - len(named)) else ""
+    return "; ".join(map(describe, named)) + more
 
 
 def _not_ignored(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> Iterator[Difference]:
@@ -321,7 +338,7 @@ def _quoted(name: str) -> str:
 def _of_rows(table: str, one: sqlite3.Cursor, other: sqlite3.Cursor) -> Iterator[Difference]:
     for number, (row, match) in enumerate(itertools.zip_longest(one, other), 1):
         if row is None or match is None:
-            yield Difference(table, "the number of its rows", CHANCE)
+            yield Difference(table, "the number of its rows", CHANCE, "other" if row is None else "one")
             return
         if row != match or [*map(type, row)] != [*map(type, match)]:
             cells = zip((column for column, *_ in one.description), row, match, strict=True)
@@ -408,7 +425,7 @@ def _of_values(where: str, one: Any, other: Any) -> Iterator[Difference]:
                 yield from _of_values(place, one[key], other[key])
             else:
                 yield Difference(place, _ONE_SIDED, likely_cause(key, ""), "one" if key in one else "other")
-    elif isinstance(one, list) and isinstance(other, list) and len(one) == len(other):
+    elif isinstance(one, list) and isinstance(other, list):
         yield from _of_lists(where, one, other)
     elif one != other or isinstance(one, bool) != isinstance(other, bool):
         yield Difference(where or WHOLE, "", likely_cause(one, other))
@@ -416,6 +433,9 @@ def _of_values(where: str, one: Any, other: Any) -> Iterator[Difference]:
 
 def _of_lists(where: str, one: list[Any], other: list[Any]) -> Iterator[Difference]:
     """Items that have only moved are compared with their like: to ignore one order must not hide those within."""
+    if len(one) != len(other):
+        yield Difference(where or WHOLE, "", CHANCE, "one" if len(one) > len(other) else "other")
+        return
     pairs = [(number, number) for number in range(len(one))]
     if sum(map(operator.ne, one, other)) > 1:  # one item can't move alone, and sorting at every depth is slow
         ours, theirs = ([json.dumps(_sorted(item), sort_keys=True) for item in items] for items in (one, other))

@@ -36,7 +36,7 @@ from outlive.ordering import Delivered, OrderingStatus
 from outlive.replica.answers import AnswerDigest, is_lasting_refusal, makes_good, without_fields
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applied, Applier
 from outlive.replica.broken_off import is_broken_off, service_status
-from outlive.replica.difference import DAMAGE, Difference, first_difference, gravest_differences
+from outlive.replica.difference import DAMAGE, Difference, first_difference, gravest_differences, summary
 from outlive.replica.drivers import StateDriver
 from outlive.replica.letters import MISSING_STATE, request_line
 from outlive.replica.majority import Majority
@@ -56,8 +56,6 @@ from outlive.wire import decode_batch
 
 ALONE = ReplicaId(0)
 INCOMPLETE = f"{MISSING_STATE}, a read that changes state (give it an ordered route), or copies that had parted before"
-OTHERS_NAMED_MAX = 4
-"""So many further places are named that are unlike the first and each other."""
 STARTS_MAX = 3
 """A stand-in that does not come up in so many is given up, or nobody would hear of that for minutes."""
 REPLAYS_MAX = 8 + ONE_BY_ONE_MAX
@@ -519,15 +517,12 @@ def _worse(outcomes: Mapping[Index, Outcome], living: Mapping[Index, Outcome]) -
 def not_taken_back(lost: Difference, snapshot: str = "a snapshot", *, more: Sequence[Difference] = ()) -> DrillReport:
     """Return the report on a service that gives out another state than it was given, here and in `more` places."""
     flag = f"--snapshot-ignore {shlex.quote(lost.pattern)}"
-    kinds: dict[str, Difference] = {}
-    for place in (lost, *more):
-        kinds.setdefault(place.pattern, place)
-    named = [*kinds.values()][: 1 + OTHERS_NAMED_MAX]
-    what = "; ".join(map(_what_happens, named))
-    what += f", and at least {unnamed} more" if (unnamed := 1 + len(more) - len(named)) else ""
+    what = summary([lost, *more], _what_happens)
     what += "; it is compared byte by byte, so its order must not vary" if lost.is_in_bytes else ""
     return DrillReport("failed", f"a start from {snapshot} {what} ({MEND}, add {flag})", lost)
 
 
 def _what_happens(place: Difference) -> str:
-    return {"one": f"loses {place.where}", "other": f"adds {place.where}"}.get(place.only_in, f"changes {place}")
+    if place.is_one_sided:
+        return f"loses {place.where}" if place.only_in == "one" else f"adds {place.where}"
+    return f"changes {place}"
