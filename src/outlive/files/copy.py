@@ -160,6 +160,7 @@ class FilesCopy:
         if self._passage[0] != self.mirror.reign.gate:
             self._passage[1].close()
             self._passage = NOWHERE
+        self.executor.turned.set()
         self.on_turn()
 
     def _open_gate(self) -> Gate:

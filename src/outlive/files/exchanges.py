@@ -29,7 +29,7 @@ class Request:
         self.expects = self.keyed and head.expects
         """Its client waits to be told to go on."""
         self.whole = False
-        self.copy = bytearray(KEYED * self.keyed) if self.keyed or head.safe else None
+        self.copy = bytearray(KEYED * self.keyed) if self.keyed or self.safe else None
         """What has come of it; None if it may not be sent again, or is too long to be kept."""
 
     def add(self, data: bytes, ended: bool) -> None:
@@ -182,9 +182,9 @@ class Exchanges:
         if status in BODILESS or (self.awaited and self.awaited[0].head_only):
             return 0
         self._reads_requests &= status != SWITCHING
-        if status == SWITCHING or head.length is None:
+        if status == SWITCHING or (length := head.length) is None:
             raise Opaque("it goes on until the connection ends")
-        return head.length
+        return length
 
     def _on_answer_bytes(self, data: bytes, ended: bool) -> None:
         if self._interim or not ended:

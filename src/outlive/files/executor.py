@@ -120,6 +120,9 @@ class Executor:
         self._progress = asyncio.Event()
         """Set when more of the log was applied."""
         mirror.on_progress = self._progress.set
+        mirror.is_awaited = lambda: self.reigns
+        self.turned = asyncio.Event()
+        """Set when another reign may have begun."""
         self.on_open: Callable[[], None] = lambda: None
         """Told when clients are served here, or no more."""
         self.no_room: Callable[[], bool] = lambda: False
@@ -141,7 +144,7 @@ class Executor:
                     self._take_over(reign)
                 elif self.replacement is not None and reign.replica != self._me.replica:
                     self._end_replacement(NOT_HERE)
-                await self._more(limits.REPROPOSE_SECONDS if self.replacement is None else limits.TICK_SECONDS)
+                await _next(self._progress, limits.TICK_SECONDS if self.replacement else limits.REPROPOSE_SECONDS)
         finally:
             await self._end_service()
 
@@ -155,6 +158,7 @@ class Executor:
         self.replacement = replacement
         self._me = self._me._replace(life=secrets.token_bytes(16))
         self._progress.set()
+        self.turned.set()
 
     def _take_over(self, reign: Reign) -> None:
         """Ask to be the next, or have another replica lead: one that has the first files, or room for new ones."""
@@ -172,7 +176,7 @@ class Executor:
         serving = asyncio.create_task(self._serve(reign))
         try:
             while self.reigns and self._mirror.reign.began == reign.began and not serving.done():
-                await self._more(limits.SWEEP_SECONDS)
+                await _next(self.turned, limits.SWEEP_SECONDS)
             if serving.done():
                 serving.result()
         finally:
@@ -444,7 +448,7 @@ class Executor:
         """Return once all is applied here that was delivered anywhere by now, or by the time of the barrier `asked`."""
         point = await (asked or self._ask_barrier())
         while self._mirror.point < point:
-            await self._more(limits.REPROPOSE_SECONDS)
+            await _next(self._progress, limits.REPROPOSE_SECONDS)
 
     def _ask_barrier(self) -> Barrier:
         barrier: Barrier = asyncio.get_running_loop().create_future()
@@ -456,9 +460,10 @@ class Executor:
         self._ordering.read_barrier(tell)
         return barrier
 
-    async def _more(self, seconds: float) -> None:
-        """Wait until more of the log was applied, or so long."""
-        self._progress.clear()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._progress.wait()
+
+async def _next(event: asyncio.Event, seconds: float) -> None:
+    """Wait until the event is set anew, or so long."""
+    event.clear()
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await event.wait()

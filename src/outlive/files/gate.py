@@ -28,6 +28,8 @@ BODY_SECONDS_MAX = 0.002
 BUSY_CLIENTS = 16
 BUSY_SECONDS = 0.005
 """While so many clients queue at the service, a round waits so long for more answers: each costs all replicas time."""
+BUSY_READING_SECONDS = 0.001
+"""The same after a round that found no change. That costs less, and quick reads would leave the service idle."""
 _HEAD_OF_A_BODY = re.compile(rb"HTTP/1\.1 .*\ncontent-length: [1-9]", re.IGNORECASE | re.DOTALL)
 _UPGRADED = b"HTTP/1.1 101 "
 _FRAME = struct.Struct(">QI")
@@ -121,6 +123,8 @@ class Gate(Passage):
         """Whose answers `answered` waits for."""
         self._last_round = 0
         """How many answers were taken last."""
+        self._updates_before = 0
+        """What `updates` was then."""
         self._body_timer: asyncio.TimerHandle | None = None
         self._marks: list[asyncio.Future[bool]] = []
         self._marks_taken: list[asyncio.Future[bool]] = []
@@ -162,7 +166,7 @@ class Gate(Passage):
         if self._body_timer is not None:
             self._body_timer.cancel()
         if self._last_round > 1 and len(self.unanswered) >= BUSY_CLIENTS:
-            await asyncio.sleep(BUSY_SECONDS)
+            await asyncio.sleep(BUSY_SECONDS if self.updates > self._updates_before else BUSY_READING_SECONDS)
 
     def take_answers(self) -> list[tuple[Client, bytes]]:
         """Return the answers that have arrived. What they tell of is in the service's files by now."""
@@ -172,7 +176,7 @@ class Gate(Passage):
         self.barrier_taken, self._barrier = self._barrier, None
         if self.exit_code_taken:  # its command did not come by this gate
             self.barrier_taken = None
-        self._last_round = len(answers)
+        self._last_round, self._updates_before = len(answers), self.updates
         self.held.clear()
         return answers
 

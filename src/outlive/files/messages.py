@@ -9,11 +9,15 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
-from outlive.protocols.fields import FIELD_LINES, METHOD_OVERRIDES, SAFE_METHODS, TEXT, split_fields
+from outlive.protocols.fields import FIELD_LINES, METHOD_OVERRIDES, SAFE_METHODS, TEXT
 
 CHUNKED = -1
 """In place of a length."""
 _HEAD = re.compile(rb"[\r\n]*(" + TEXT + rb")\r\n(" + FIELD_LINES + rb")\r\n")
+_FRAMING = (b"content-length", b"transfer-encoding")
+_HEEDED = b"|".join((*_FRAMING, b"connection", b"expect", b"idempotency-key", *METHOD_OVERRIDES))
+_HEEDED_FIELD = re.compile(rb"\n(%b):([^\r]*)" % _HEEDED)
+"""In lower case. A browser sends a dozen others with each request, and to split those would be most of the work."""
 _START_OF_HEAD = re.compile(rb"[\r\n]*[A-Z-]*(?: [^\r\n]*(?:\r\n[^\r\n]*)*\r?)?")
 _CHUNK_LINE = re.compile(rb"([0-9A-Fa-f]+)[ \t]*(?:;.*)?\r\n")
 
@@ -36,13 +40,14 @@ class Head:
         self.behind = behind
         """So many bytes have come after it."""
         self.words = match[1].split(b" ", 2)
-        self._fields, self._values = split_fields(match[2])
+        self._fields = _HEEDED_FIELD.findall(data.lower(), match.end(1))
+        self._values = dict(self._fields)
 
     @property
     def safe(self) -> bool:
         """Whether it is that of a request that changes nothing."""
-        named = (value.upper() for _, name, value in self._fields if name in METHOD_OVERRIDES)
-        return all(method in SAFE_METHODS for method in (self.words[0], *named))
+        named = [value.strip().upper() for name, value in self._fields if name in METHOD_OVERRIDES]
+        return self.words[0] in SAFE_METHODS and SAFE_METHODS.issuperset(named)
 
     @property
     def keyed(self) -> bool:
@@ -57,17 +62,13 @@ class Head:
     @property
     def closes(self) -> bool:
         """Whether the connection ends with this exchange."""
-        connection = self._values.get(b"connection", b"").lower()
+        connection = self._values.get(b"connection", b"")
         return b"close" in connection or (b"HTTP/1.0" in self.words and b"keep-alive" not in connection)
 
     @property
     def length(self) -> int | None:
         """How long the body is, by its fields; None if they don't say."""
-        framing = [
-            (name, value.lower())
-            for _, name, value in self._fields
-            if name in (b"content-length", b"transfer-encoding")
-        ]
+        framing = [(name, value.strip()) for name, value in self._fields if name in _FRAMING]
         match framing:
             case []:
                 return None

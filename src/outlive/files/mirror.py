@@ -33,6 +33,8 @@ from outlive.types import NO_BASE, Base, Index, Membership, Slot
 T = TypeVar("T")
 MIRROR_NAME = "files"
 """Of its directory, among a replica's data."""
+GATHER_SECONDS = 0.02
+"""Where no answer waits for the image, updates gather so long: several at once take far less processor time."""
 
 
 class ImageBroken(StorageBroken):
@@ -66,6 +68,8 @@ class Mirror:
         """Told of each slot that was applied."""
         self.on_compare: Callable[[Index, Comparing, Reign], Awaitable[None]] = lambda *_: asyncio.sleep(0)
         """Told of entries by which images are compared, while this one stands still."""
+        self.is_awaited: Callable[[], bool] = lambda: True
+        """Says whether answers wait for this image."""
         self._ordering = ordering
         self._directory = directory
         self._parts = directory / "parts"
@@ -108,6 +112,8 @@ class Mirror:
                     for delivered in entries:
                         await self._apply(delivered)
                     await asyncio.sleep(0)  # a long way to catch up must not hold up heartbeats
+            if not self.is_awaited():
+                await asyncio.sleep(GATHER_SECONDS)
 
     async def store(self) -> None:
         """Store the present place, once the disk has all up to it."""

@@ -48,7 +48,7 @@ def rewritten(owner: type[Any], method: str, *lines: tuple[str, str], **names: A
 # --- updates ---------------------------------------------------------------------------------------------------------
 
 _WAIT = "await self._wait_for(reign, limits.REPROPOSE_SECONDS if taken else limits.TICK_SECONDS)"
-_MORE = "await self._more(limits.TICK_SECONDS)"
+_MORE = "await _next(self._progress, limits.TICK_SECONDS)"
 """Proposes again much sooner, which does no harm by itself."""
 REIGN = (
     rewritten(Executor, "_round", ("return None  # the image", "pass  #")),  # a second guard, which the model lacks
