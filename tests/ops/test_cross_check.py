@@ -205,5 +205,5 @@ def test_a_later_snapshot_does_not_excuse_a_log_that_leads_elsewhere(tmp_path: P
     for slot in (1, 2):
         snapshots = SnapshotStore(replica.directory / "snapshots", cluster)
         made(snapshots, slot, b'["old"]', SessionTable().dump(), cluster=cluster, version="one")
-    (note,) = notes_on(replica)
+    (note,) = notes_on(replica, "POST /like")
     assert "not what the log leads to" in note

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +22,7 @@ from outlive.replica.drivers import HttpDriver
 from outlive.replica.options import CopyOptions
 from outlive.replica.samples import Samples
 from outlive.replica.sessions import SessionTable
-from outlive.replica.stand_in import ALONE, DrillReport, StandIn
+from outlive.replica.stand_in import ALONE, DrillReport, StandIn, living_outcomes
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Outcome
 
@@ -93,7 +93,7 @@ class Checked:
 
     def __init__(self, directory: Path, writes: Sequence[bytes] = WRITES, refused: int = 5) -> None:
         self.shop, self.directory, sessions = Shop(), directory, SessionTable()
-        self.process = Process(self.shop)
+        self.process, self.errors = Process(self.shop), dict[int, int]()
         head = b"POST %b HTTP/1.1\r\nHost: shop\r\nCookie: me\r\nIf-None-Match: *\r\nContent-Length: 1\r\n"
         commands = [msgspec.structs.replace(command(n), head=head % path) for n, path in enumerate(writes, 1)]
         for index, one in enumerate(commands[:-1], 1):
@@ -118,7 +118,7 @@ class Checked:
             work, self.process, driver, samples, CopyOptions(CLUSTER, ALONE, address, work, HttpLimits())
         )
         log = self.log[start.slot if start else 0 :]
-        return await cross_check(stand_in, start, end or self.snapshot(), log)
+        return await cross_check(stand_in, start, end or self.snapshot(), log, self.errors)
 
 
 @pytest.fixture
@@ -228,7 +228,7 @@ async def test_another_date_may_be_a_clock_but_a_lost_one_is_not(
 
 
 async def test_the_paths_of_writes_that_succeeded_are_read_with_their_login(checked: Checked) -> None:
-    kinds = kinds_of_writes(checked.snapshot(), checked.log)
+    kinds = kinds_of_writes(checked.log, 5, living_outcomes(checked.snapshot(), {}))
     paths = (b"/orders", b"/orders/2/like", b"/orders/2")
     assert probes_for(kinds) == [b"GET %b HTTP/1.1\r\nHost: shop\r\nCookie: me\r\n" % path for path in paths]
     assert restarts_for(kinds) == [1, 3]
@@ -270,3 +270,41 @@ async def test_a_sample_read_shows_what_no_path_of_a_write_does(tmp_path: Path) 
     end.manifest = msgspec.structs.replace(end.manifest, samples=await asyncio.to_thread(samples.take, 1))
     await checked.shop.stop()
     assert str((await checked.report(end=end)).difference) == "GET /orders/2, its answer"
+
+
+@pytest.mark.parametrize(
+    ("fatal", "forgets", "found"),
+    [
+        (lambda line, _: line.startswith("GET /orders "), (), ("passed", "GET /orders")),
+        (lambda line, _: line.startswith("GET /orders "), ("likes",), ("failed", "GET /orders/2, its answer")),
+        (
+            lambda line, likes: "GET /orders/2 " in line and not likes,
+            ("likes",),
+            ("failed", "GET /orders/2, its answer"),
+        ),
+    ],
+    ids=["is named", "hides no other", "counts if only a restart causes it"],
+)
+async def test_a_probe_that_ends_the_service(
+    checked: Checked, fatal: Callable[[str, int], bool], forgets: tuple[str, ...], found: tuple[str, str]
+) -> None:
+    shop = checked.shop
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if fatal(request.line, shop.state["likes"]):
+            shop.stop_listening()
+            writer.close()
+        else:
+            await shop.serve(request, writer)
+
+    shop.answer, shop.forgets = answer, forgets
+    report = await checked.report()
+    assert (report.result, str(report.difference or report.why)) == found
+
+
+async def test_writes_and_failures_count_though_the_session_table_has_dropped_them(checked: Checked) -> None:
+    end = made(checked.store, 4, WHOLE.replace(b'"likes": 2', b'"likes": 1'), SessionTable().dump())
+    checked.errors[3] = 503
+    assert (await checked.report(end=end)).result == "passed"
+    checked.shop.forgets = ("likes",)
+    assert (await checked.report(end=end)).result == "failed"

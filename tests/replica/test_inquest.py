@@ -547,3 +547,21 @@ async def test_a_slow_command_is_not_named_for_the_timer_of_an_earlier_one(copy:
         copy.run()
         await until(lambda: copy.majority.rulings.fatal or any("by itself" in one["event"] for one in said), 30)
     assert copy.majority.rulings.fatal is None
+
+
+async def test_a_read_that_was_given_up_is_not_forgotten_over_a_later_answer(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It may hold a lock that only some commands take. So the one that hangs is tried alone."""
+    monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 0.5)
+    copy.run()
+    await copy.ready(0)
+    copy.pool.gave_up_at = asyncio.get_running_loop().time()
+    copy.deliver(1)
+    await copy.ready(1)
+    copy.tiny.answer = hang
+    copy.deliver(2)
+    await until(lambda: copy.recovery.why_rebuilt)
+    copy.tiny.answer = copy.tiny.count
+    await copy.ready(2)
+    assert copy.tiny.bodies() == [b"1", b"2"]

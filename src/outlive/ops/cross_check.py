@@ -72,6 +72,8 @@ def check_snapshots(
         raise IdentityRefused(f"{what} - {replica.directory / JOB}.log", CRASHED_HINT)
     elif warning := unchecked(report):
         note(f"warning: {warning}")
+    elif report.why:
+        note(f"warning: the check got no answer to {report.why} - what only those paths show was not compared")
     return report
 
 

@@ -29,6 +29,7 @@ from outlive.ops.drill import REPORT, SETTINGS, Job
 from outlive.ops.mounts import show_home
 from outlive.ops.rundir import CLUSTER_NAME
 from outlive.ops.version import Stopped
+from outlive.replica import majority
 from outlive.replica.cross_check import cross_check
 from outlive.replica.difference import gravest_differences
 from outlive.replica.drill import WORK, copied_errors, copied_log
@@ -85,7 +86,8 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path) -> DrillRepo
     if job == "read-back":
         return await _read_back(stand_in, given[0], config, work)
     if job == "cross-check":
-        return await _cross_checked(stand_in, given, Stopped(work.parents[1], compose.identity(config)))
+        replica = Stopped(work.parents[1], compose.identity(config))
+        return await _cross_checked(stand_in, given, replica, options.majority.noise)
     end, start = given  # newest first
     entries = copied_log(work)
     data = itertools.chain(start.service(), (entry.batch.payload for entry in entries))
@@ -123,7 +125,9 @@ def living_path(living: Path, data: Iterable[bytes]) -> str:
     return ""
 
 
-async def _cross_checked(stand_in: StandIn, given: Sequence[Snapshot], replica: Stopped) -> DrillReport:
+async def _cross_checked(
+    stand_in: StandIn, given: Sequence[Snapshot], replica: Stopped, noise: Iterable[str]
+) -> DrillReport:
     """The log is read here and not by the run, since a damaged one may kill whoever reads it."""
     end = given[0]
     try:
@@ -131,11 +135,12 @@ async def _cross_checked(stand_in: StandIn, given: Sequence[Snapshot], replica: 
             return DrillReport("passed")  # no write is left to check it by, as after a deploy
         start = _start_for(end, given, replica.log_start())
         log = replica.entries(start.slot if start else 0)
+        errors = majority.kept_server_errors(replica.directory / majority.DIRECTORY_NAME, noise, end.index)
     except OutliveError as error:
         return DrillReport("unclear", error.what)
     if not log or log[-1].point < end.slot:
         return DrillReport("unclear", "the log here ends before it")
-    return await cross_check(stand_in, start, end, log)
+    return await cross_check(stand_in, start, end, log, errors)
 
 
 def _start_for(end: Snapshot, given: Sequence[Snapshot], log_start: Slot) -> Snapshot | None:

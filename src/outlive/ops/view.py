@@ -76,8 +76,8 @@ DEPLOY_HINT = (
 MIGRATED_HINT = "nothing is to be done if this version migrates it as follows"
 PARTED_HINT = (
     "look for a read that changes something, a clock, chance, or an export whose order varies, and mend it by a deploy,"
-    " which gives all copies one state; if some have lost state, run with --trust log; if the place means nothing, name"
-    " it with --snapshot-ignore"
+    " which gives all copies one state; if some have lost state, run with --trust log (in state contract, replace"
+    " them); if the place means nothing, name it with --snapshot-ignore"
 )
 OUTVOTED_HINT = (
     "it has been restored since; if the others had been restored too, the export may leave state out, so look at"

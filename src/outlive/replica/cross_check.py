@@ -20,18 +20,27 @@ import asyncio
 import contextlib
 import functools
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
+
+import msgspec
 
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered
 from outlive.replica.answers import is_lasting_refusal
 from outlive.replica.difference import CLOCK, Difference, summary
-from outlive.replica.samples import ANSWER, place_of
-from outlive.replica.sessions import SessionTable
-from outlive.replica.stand_in import DrillReport, NotRestored, Replay, StandIn, like_living, not_taken_back
+from outlive.replica.samples import ANSWER, KEY_ORDER, UNANSWERED, place_of
+from outlive.replica.stand_in import (
+    DrillReport,
+    NotRestored,
+    Replay,
+    StandIn,
+    like_living,
+    living_outcomes,
+    not_taken_back,
+)
 from outlive.storage.snapshots import Snapshot
-from outlive.types import Command, Index
+from outlive.types import Command, Index, Outcome
 from outlive.wire import decode_batch
 
 KINDS_MAX = 32
@@ -58,39 +67,44 @@ class Kind(NamedTuple):
 
 
 async def cross_check(
-    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered]
+    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered], errors: Mapping[Index, int]
 ) -> DrillReport:
     """Check the export of a service that executes `log` from `start`, or from the beginning, up to `end`.
 
     It is not enough that a later snapshot leads to `end`: a new member starts further back, and would part.
+    `errors` has the status of each command that failed at the living copies.
     """
     try:
-        kinds = kinds_of_writes(end, log)
+        living = living_outcomes(end, errors)
+        kinds = kinds_of_writes(log, end.index, living)
+        restarts, probes = [*restarts_for(kinds), end.index], probes_for(kinds)
         await asyncio.to_thread(stand_in.find_nothing)
         if not kinds:  # no write has succeeded, but the service may still refuse its own export
             await stand_in.carry_on(end)
-        straight, first = await _differing(stand_in, start, end, log, kinds)
+        straight, first = await _differing(stand_in, start, end, log, restarts, probes)
         # An answer that tells the time differs too, but not in the same way twice.
-        second = (await _differing(stand_in, start, end, log, kinds))[1] if first else {}
+        second = (await _differing(stand_in, start, end, log, restarts, probes))[1] if first else {}
         if lost := next((place for answers, place in first.items() if answers in second), None):
             return not_taken_back(lost)
-        unlike = stand_in.between(straight.state, end) and await _unlike_log(stand_in, start, end, log)
+        unlike = await _unlike_log(stand_in, start, end, log, living) if stand_in.between(straight.state, end) else ""
     except NotRestored as error:
         with contextlib.suppress(OutliveError, OSError):  # an emptied snapshot may be taken where a full one is not
-            if unlike := await _unlike_log(stand_in, start, end, log):
+            if unlike := await _unlike_log(stand_in, start, end, log, living):
                 return DrillReport("unlike_log", f"{unlike} (nor could the export be checked: {error})")
         return DrillReport("not_restored", str(error))
     except (OutliveError, OSError) as error:
         return DrillReport("unclear", str(error))
-    return DrillReport("unlike_log", str(unlike)) if unlike else DrillReport("passed")
+    unanswered = summary([place_of(head, "") for head in probes_for(kinds) if head not in probes], str)
+    return DrillReport("unlike_log", unlike) if unlike else DrillReport("passed", unanswered)
 
 
-async def _unlike_log(stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered]) -> str:
+async def _unlike_log(
+    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered], living: Mapping[Index, Outcome]
+) -> str:
     """Say where `end` differs from what the log leads to, if it does. Raises Misbehaviour if no replay can tell.
 
     A place does not count if it differs between two replays, and none does if a restore puts all right.
     """
-    living = SessionTable.load(end.sessions()).outcomes()
     replay_without = functools.partial(stand_in.carry_on, start, log, end)
     replay = await like_living(replay_without, living, lambda state: stand_in.between(state, end))
     places = stand_in.all_between(replay.state, end)
@@ -110,41 +124,49 @@ async def _unlike_log(stand_in: StandIn, start: Snapshot | None, end: Snapshot, 
 
 
 async def _differing(
-    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered], kinds: Sequence[Kind]
+    stand_in: StandIn,
+    start: Snapshot | None,
+    end: Snapshot,
+    log: Sequence[Delivered],
+    restarts: Sequence[Index],
+    probes: list[bytes],
 ) -> tuple[Replay, dict[object, Difference]]:
-    """Return the replay without a restart, and the requests that a restart changes, each by both of its answers."""
-    probes = probes_for(kinds)
+    """Return the replay without a restart, and the requests that a restart changes, each by both of its answers.
+
+    What gets no answer even without a restart is taken out of `probes`, or it would hide those after it.
+    """
     try:
-        straight = await stand_in.carry_on(start, log, end, probes=probes)
+        while UNANSWERED in (straight := await stand_in.carry_on(start, log, end, probes=probes)).probed:
+            del probes[straight.probed.index(UNANSWERED)]
     except NotRestored as error:
         if start is not None and start.manifest.version != end.manifest.version:
             raise Misbehaviour(f"the snapshot before is another version's, and {error}") from error
         raise
-    restarted = await stand_in.carry_on(start, log, end, probes=probes, restarts=[*restarts_for(kinds), end.index])
+    restarted = await stand_in.carry_on(start, log, end, probes=probes, restarts=restarts)
     found: dict[object, Difference] = {}
     for index, place in stand_in.misanswered(restarted, straight.outcomes, log).items():
         found[index, stand_in.digests(straight.outcomes[index], restarted.outcomes[index])] = place
-    for head, expected, got in zip(probes, straight.probed, restarted.probed, strict=True):
+    for head, expected, got in zip(probes, straight.probed, restarted.probed, strict=False):
         if expected and got and expected != got:
             found[head, expected, got] = place_of(head)
-    if restarted.misread and restarted.misread.at == ANSWER and not straight.misread:
-        found[restarted.misread] = restarted.misread  # the copies would find that only after a deploy
+    if restarted.misread and restarted.misread.at != KEY_ORDER and not straight.misread:
+        found[restarted.misread] = msgspec.structs.replace(restarted.misread, at=ANSWER)
     return straight, found
 
 
-def kinds_of_writes(end: Snapshot, log: Sequence[Delivered]) -> list[Kind]:
-    """Return the kinds that were written last up to `end`, in that order."""
-    outcomes, kinds = SessionTable.load(end.sessions()).outcomes(), dict[bytes, Kind]()
+def kinds_of_writes(log: Sequence[Delivered], end: Index, living: Mapping[Index, Outcome]) -> list[Kind]:
+    """Return the kinds that were written last up to `end`, in that order. An unknown outcome counts as a success."""
+    kinds: dict[bytes, Kind] = {}
     for entry in log:
         batch = entry.first_index - 1
         for index, command in enumerate(decode_batch(entry.batch) if entry.batch.size else (), entry.first_index):
-            if command.is_note or index not in outcomes:
+            if command.is_note or index > end:
                 continue
             name = command.method + _AN_ID.sub(b"/*", _path(command))
-            if outcomes[index].status < 400:
+            if index not in living or living[index].status < 400:
                 kind = kinds.pop(name, Kind(command, batch, batch))
                 kinds[name] = kind._replace(last=command, last_batch=batch)
-            elif is_lasting_refusal(outcomes[index].status) and name in kinds and kinds[name].first_batch < batch:
+            elif is_lasting_refusal(living[index].status) and name in kinds and kinds[name].first_batch < batch:
                 kinds[name] = kinds[name]._replace(refusal_batch=batch)
     return [*kinds.values()][-KINDS_MAX:]
 

@@ -517,6 +517,15 @@ def refuse_without_answers(directory: Path) -> None:
     refuse_if_missing(directory / _LEDGER)
 
 
+def kept_server_errors(directory: Path, noise: Iterable[str], last: Index) -> dict[Index, int]:
+    """Return the 5xx statuses up to `last` that a stopped replica has kept."""
+    try:
+        ledger = KeptLedger(directory / _LEDGER, AnswerDigest(noise).kind, first_life=False)
+    except (StorageBroken, OSError):  # its sidecar says so; that must not keep its snapshot from being checked
+        return {}
+    return ledger.server_errors(ledger.first, min(last, ledger.last))
+
+
 def forget_lost_answers(chosen: Index, voted: Iterable[bytes], directory: Path, noise: Iterable[str]) -> None:
     """Drop the answers to commands that a rescued replica lacks, for others take their places. Raises OSError.
 

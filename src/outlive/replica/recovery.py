@@ -448,7 +448,8 @@ class Recovery:
 
     def _hung_at_command(self, why: str, began_at: float) -> str:
         since = max(self._lane.heard_at, began_at)
-        reading = self._pool.was_busy_since(since)
+        # A read that was given up may hold a lock to this day, though commands without that lock were answered since.
+        reading = self._pool.was_busy_since(since) or self._pool.gave_up_at > began_at
         others = reading or self.had_other_work_since(since) or self._applier.in_flight > 1
         why = self._name_if_agreed(why, READS_HINT if reading else HANG_HINT)
         self._distrust_index()

@@ -44,6 +44,9 @@ class Probed(NamedTuple):
     digest: bytes
 
 
+UNANSWERED = Probed(0, b"")
+
+
 class Samples:
     """Sample reads of the service at `address`, but for those that a pattern in `ignored` names.
 
@@ -110,14 +113,21 @@ class Samples:
                     return place
         return None
 
-    def probe(self, head: bytes, index: Index) -> Probed | None:
-        """Return the answer to a read, if the service gives the same each time and it tells of its state. Blocks."""
-        if not self._may_ask(head):
+    def probe(self, heads: Sequence[bytes], index: Index, seconds: float) -> list[Probed | None]:
+        """Return the answers to reads, up to the first that is UNANSWERED: that may have ended the service. Blocks."""
+        answers = []
+        for head in heads:
+            answers.append(self._steady_answer(read_bytes(head, index, b""), seconds) if self._may_ask(head) else None)
+            if answers[-1] == UNANSWERED:
+                break
+        return answers
+
+    def _steady_answer(self, request: bytes, seconds: float) -> Probed | None:
+        """Return None if the answer varies, or tells nothing of the state."""
+        status, digest = first = self._ask(request, seconds)
+        if status and status in _NOT_UP + TRY_LATER:
             return None
-        status, digest = first = self._ask(request := read_bytes(head, index, b""), limits.SAMPLE_SECONDS_MAX)
-        if status in _NOT_UP + TRY_LATER:
-            return None
-        steady = status != 200 or all(self._ask(request, limits.SAMPLE_SECONDS_MAX) == first for _ in range(2))
+        steady = status != 200 or all(self._ask(request, seconds) == first for _ in range(2))
         return Probed(status, digest[HASH_BYTES:] if status == 200 else b"") if steady else None
 
     def _may_ask(self, head: bytes) -> bool:

@@ -58,6 +58,8 @@ ALONE = ReplicaId(0)
 INCOMPLETE = f"{MISSING_STATE}, a read that changes state (give it an ordered route), or copies that had parted before"
 STARTS_MAX = 3
 """A stand-in that does not come up in so many is given up, or nobody would hear of that for minutes."""
+PROBE_SECONDS_MAX, RESTARTED_PROBE_SECONDS_MAX = 3.0, 10.0
+"""Silence after a restart counts against the export, so a read that is merely slow must not pass for that."""
 REPLAYS_MAX = 8 + ONE_BY_ONE_MAX
 MEND = "mend the export or the restore; only if that place holds no state"
 NO_END = f"a second copy of the service fails other requests in each of {REPLAYS_MAX} replays"
@@ -71,7 +73,7 @@ class DrillReport(msgspec.Struct, frozen=True):
     result: Literal["passed", "failed", "parted", "unclear", "not_restored", "unlike_log"]
     """Only a cross-check comes to the last two. For a drill, those are ways to fail or to part."""
     why: str = ""
-    """Why it failed, or why nothing follows from a difference."""
+    """Why it failed, or why nothing follows from a difference; if it passed, what was not compared."""
     difference: Difference | None = None
     """Where states differ that must not, and the likely cause."""
 
@@ -296,11 +298,13 @@ class StandIn:
                 applier.holds = int(stop == end)  # from a snapshot of the end it would go on past that
                 await self._restart(store, applier, recovery.starter, last)
             await self._arrival(end, applier, restorer, running)
+            outcomes = failures | applier.sessions.outcomes()  # now, for a read may end the service
             state = await asyncio.to_thread(take_state, self._driver, store, start or last)
             misread = await asyncio.to_thread(self._samples.differing, last)
             told = await _told_index(recovery.starter) if is_contract else None
-            probed = [await asyncio.to_thread(self._samples.probe, head, end) for head in probes]
-            return Replay(state, failures | applier.sessions.outcomes(), misread, left_out, told, probed)
+            seconds = RESTARTED_PROBE_SECONDS_MAX if restarts else PROBE_SECONDS_MAX
+            probed = await asyncio.to_thread(self._samples.probe, probes, end, seconds)
+            return Replay(state, outcomes, misread, left_out, told, probed)
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
@@ -384,10 +388,15 @@ async def carry_out(
     """
     try:
         await asyncio.to_thread(stand_in.find_nothing)
-        failures = {index: Outcome(status, b"", b"") for index, status in errors.items()}
-        return await _compared(stand_in, start, end, log, failures | SessionTable.load(end.sessions()).outcomes())
+        return await _compared(stand_in, start, end, log, living_outcomes(end, errors))
     except (OutliveError, OSError) as error:
         return DrillReport("failed", str(error))
+
+
+def living_outcomes(end: Snapshot, errors: Mapping[Index, int]) -> dict[Index, Outcome]:
+    """Return what is known of the living copy's answers. Large ones push earlier ones out of the session table."""
+    failures = {index: Outcome(status, b"", b"") for index, status in errors.items()}
+    return failures | SessionTable.load(end.sessions()).outcomes()
 
 
 async def _compared(
