@@ -208,3 +208,16 @@ def test_a_drain_answers_what_is_under_way(clusters: Clusters, project: Path, en
         assert answer.result().status == 201
     if ended == "all":
         assert cluster.process.wait(15) == 0
+
+
+@pytest.mark.slow  # it takes root
+def test_the_service_starts_again_once_the_users_directory_was_replaced(clusters: Clusters, project: Path) -> None:
+    """A mount ends with the directory that it covers, and an absolute path would lead to the new one."""
+    (data := project.parent / "elsewhere").mkdir()
+    (project / "start.sh").write_text(f"cd {data}; exec {sys.executable} {NOTES}\n")
+    cluster = clusters.start(["sh", "start.sh"], "--files", str(data), project=project)
+    assert write(cluster, "one")
+    data.rmdir()
+    data.mkdir()
+    eventually(lambda: "was deleted or replaced" in cluster.log(), 10, "it is named")
+    assert eventually(lambda: read(cluster), 30, "the service is back") == ["one"]

@@ -366,3 +366,11 @@ def test_a_link_by_the_path_that_the_service_is_shown_leads_into_each_copy(make:
     (pair.root / "public").symlink_to(pair.shown / "store")
     pair.look()
     assert os.readlink(pair.image.files / "public") == "store"
+
+
+def test_a_link_stays_absolute_if_no_replica_could_make_the_relative_one(make: Make) -> None:
+    pair, link = make(), "a/" * 100 + "link"
+    (pair.root / link).parent.mkdir(parents=True)
+    (pair.root / link).symlink_to(target := (str(pair.root) + "/x" * 2048)[:4094] + "x")
+    pair.look()
+    assert os.readlink(pair.image.files / link) == target

@@ -138,3 +138,10 @@ def test_what_was_taken_away_goes_once_a_later_place_is_stored(tmp_path: Path) -
     image.forget(2)
     assert not [*(tmp_path / "taken").iterdir()]
     shutil.rmtree(tmp_path)
+
+
+def test_a_peer_gets_a_wal_index_that_came_before_its_database(tmp_path: Path) -> None:
+    image, peers = Image(tmp_path / "own", 0), Image(tmp_path / "peers", 0)
+    image.apply(1, [File(b"db-shm", MINE), File(b"db", MINE), Write(b"db", 0, b"SQLite format 3\0\0\0\2\2")])
+    peers.apply(1, image.contents())
+    assert tree(peers.files) == tree(image.files)

@@ -188,3 +188,26 @@ async def test_half_a_request_ends_with_its_client(echo: Echo, before: bytes) ->
         assert await reader.read() == b""
     writer.close()
     assert b"/b" not in echo.heard
+
+
+async def test_a_drain_waits_for_a_write_with_a_key(echo: Echo) -> None:
+    """This body is shorter than the service waits for."""
+    _, writer = await asyncio.open_connection(*echo.house.address)
+    writer.write(WRITE.replace(b"3\r\n\r\none", b"1\r\n\r\no"))
+    await until(lambda: echo.gate.under_way)
+    answered = asyncio.create_task(echo.gate.answered())
+    await asyncio.sleep(0)
+    assert not echo.gate.held.is_set(), "it has asked for its last round"
+    writer.close()
+    echo.gate.close()
+    await answered
+
+
+async def test_a_client_of_http_10_sees_the_end_after_a_write_with_a_key(echo: Echo) -> None:
+    reader, writer = await asyncio.open_connection(*echo.house.address)
+    writer.write(WRITE.replace(b"HTTP/1.1", b"HTTP/1.0\r\nConnection: keep-alive"))
+    await echo.gate.held.wait()
+    echo.leave()
+    async with asyncio.timeout(5):
+        assert (await reader.read()).endswith(b"/b")
+    writer.close()

@@ -41,6 +41,8 @@ log = structlog.get_logger(room="files")
 MISSED = "a change was missed, and leaves only now"
 LARGE = "a large file is read whole each time it is changed in place, and answers wait for that"
 LARGE_BYTES = 256 * 1024 * 1024
+_LINK_BYTES_MAX = 1023
+"""Any file system takes so much. A link that no replica can make would end them all, at each start."""
 _UNNAMED = re.compile(rb"#(\d+)$")
 """The kernel calls a file by its inode if it was opened with O_TMPFILE, even after it got a name."""
 _KINDS = (stat.S_IFDIR, stat.S_IFLNK, stat.S_IFREG)
@@ -121,12 +123,12 @@ class Capture:
         still_open = changed.keys() - self._watch.closed
         reported = {*changed}
         untold = self._add_unreported(changed)
-        there, named = self._find(changed), {*changed}
+        there, looked_up = self._find(changed), {*changed}
         untold -= self._other_names(reported, there)
         changed |= dict.fromkeys(self._other_names(changed, there), False)
         closed = self._watch.closed | self._other_names(self._watch.closed, there)
         changes: list[Change | Unread] = [*self._read_logs(changed, closed)]
-        if more := changed.keys() - named:
+        if more := changed.keys() - looked_up:
             there |= self._find(more)
         gone = sorted(path for path in changed if path and path in self._known and path not in there)
         sources = self._sources(gone, there)
@@ -190,7 +192,7 @@ class Capture:
 
     def _add_unreported(self, changed: dict[Path, bool]) -> set[Path]:
         """Add what may have changed without an event. Return those where a change would have been missed."""
-        if self._watch.moved or any(named and path not in self._watch.closed for path, named in changed.items()):
+        if self._watch.moved or any(renamed and path not in self._watch.closed for path, renamed in changed.items()):
             self.unreported.reset()  # a file may have been mapped elsewhere, and then moved in
         was_mapped, self._mapped = self._mapped, self.unreported.mapped()
         modified = self._modified() - changed.keys() - was_mapped - self._mapped
@@ -304,7 +306,10 @@ class Capture:
         target = os.readlink(place := os.path.join(self._root, link))
         found = (below(os.fsdecode(target), os.fsdecode(root)) for root in (self._root, self._shown))
         inside = next((rest for rest in found if rest is not None), None)
-        return target if inside is None else os.path.relpath(self._root + os.fsencode(inside), os.path.dirname(place))
+        if inside is None:
+            return target
+        relative = os.path.relpath(self._root + os.fsencode(inside), os.path.dirname(place))
+        return relative if len(relative) <= max(len(target), _LINK_BYTES_MAX) else target
 
     def _unchanged_bytes(self, path: Path, found: _Found) -> int:
         if found.is_shared:  # it may have been closed by another name

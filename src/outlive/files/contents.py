@@ -23,11 +23,12 @@ CHANGED = (errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.EINVAL, errno.ELOOP)
 """Something else has the name by now, or nothing."""
 
 
-def contents(root: bytes, path: Path = b"") -> Iterator[FileChange]:
+def contents(root: bytes, path: Path = b"", *, of_image: bool = False) -> Iterator[FileChange]:
     """Yield what makes `path`, with all that is in it, as it is in `root`.
 
     Where somebody writes meanwhile, each file is as it was at some moment, and what goes away may be missing. What only
     another user may read is left out, as the service can't read it either: `lost+found`, say.
+    An image may have got a file before `is_left_out` held for it. Without that, a peer's image would differ.
     """
     if is_too_long(path):
         return
@@ -38,10 +39,10 @@ def contents(root: bytes, path: Path = b"") -> Iterator[FileChange]:
         if stat.S_ISDIR(found.st_mode):
             yield Folder(path, rights_of(found)) if path else Permit(path, rights_of(found))
             for name in sorted(os.listdir(place)):
-                yield from contents(root, os.path.join(path, name))
+                yield from contents(root, os.path.join(path, name), of_image=of_image)
         elif stat.S_ISLNK(found.st_mode):
             yield Link(path, os.readlink(place))
-        elif stat.S_ISREG(found.st_mode) and not is_left_out(place):
+        elif stat.S_ISREG(found.st_mode) and (of_image or not is_left_out(place)):
             yield from _contents_of_file(place, path)
     except PermissionError:
         if found is None or found.st_uid == os.geteuid():

@@ -163,7 +163,8 @@ class Exchanges:
         if self.opaque:
             return head.length or 0
         self.awaited.append(Request(head))
-        self.last |= head.closes
+        # A kept answer has no `Connection: keep-alive`, so a client of HTTP/1.0 waits for the end.
+        self.last |= head.closes or (head.keyed and b"HTTP/1.0" in head.words)
         return head.length or 0
 
     def _on_request_bytes(self, data: bytes, ended: bool) -> None:

@@ -33,7 +33,7 @@ from outlive.files.mirror import Mirror, in_thread
 from outlive.files.outside import NOT_HERE, UNKNOWN, Replacement, copy_out
 from outlive.files.own import own_contents
 from outlive.files.reigns import Reign
-from outlive.files.strays import Warnings
+from outlive.files.strays import Warnings, is_unmounted
 from outlive.ordering import Ordering
 from outlive.replica.processes import Processes
 from outlive.replica.service import NOT_UP, Prepare, Service
@@ -74,6 +74,12 @@ class Places(NamedTuple):
         if self.link and not (os.path.islink(self.link) and os.readlink(self.link).endswith(f"../{self.work.name}")):
             what = f"the service has replaced {self.link.name}, which was the link to its files"
             raise StorageBroken(what, "that is undone; give it {files} in its command, which it may replace")
+
+    def check_mount(self, pid: int) -> None:
+        """Raise StorageBroken if that process would write to the user's directory, which nobody replicates."""
+        if self.shown and is_unmounted(pid, self.work, self.shown):
+            what = f"{self.shown} was deleted or replaced, which has ended the mount of the service's files there"
+            raise StorageBroken(what, "the service starts again on its files; leave that directory in place")
 
 
 class Me(NamedTuple):
@@ -265,6 +271,7 @@ class Executor:
         keys_seen = len(gate.key_notes)
         if self.service.pid is not None:  # between two starts the directory that holds the link is made anew
             self._places.check_link()
+            self._places.check_mount(self.service.pid)
         if not capture.idle:
             await self._processes.still.acquire()
             standstill.callback(self._processes.still.release)

@@ -10,7 +10,7 @@ When the connection to the service ends (`HttpDoor.lose_service`):
     nothing is asked                                      nothing happens; the next request finds a service
     a write with a key is still being collected           the same: nobody has got any of it
     all that is unanswered is whole, and safe or keyed    it is sent again, ASKED_AGAIN_MAX times at most
-    anything else is unanswered                           504, and the connection ends
+    anything else is, or a read is too long to be kept    504, and the connection ends
     an answer has begun                                   the client is reset
     it is a stream of bytes by now                        it ends as the service's connection did
 """

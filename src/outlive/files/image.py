@@ -91,7 +91,7 @@ class Image:
                 continue  # its directory is newer than the stored place
             if path:
                 yield Gone(path)
-            for change in contents(root, path):
+            for change in contents(root, path, of_image=True):
                 if isinstance(change, Folder):
                     folders.add(change.path)
                 yield change

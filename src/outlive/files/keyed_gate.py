@@ -144,6 +144,7 @@ class Caller(Client):
             self.cut()  # nobody got it, so another service may
         else:
             self._note = note
+            self._gate.unanswered.add(self)
             self._gate.begin(note)  # first: the service may be looked at as soon as it has the request
             self._answers.expect(request.method)
             self._service.write(bytes(self._request or b""))

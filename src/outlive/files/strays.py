@@ -25,6 +25,7 @@ NAMED_MAX = 20
 """A service may open a new file for each request."""
 ELSEWHERE = "have it write to {files}, or to the relative path that --files names: other paths may lead past its copy"
 HIDDEN = "a process of the service can't be inspected: what it writes by mmap would be lost with its machine"
+STALE = "the directory was replaced, and what the service writes by this path is no longer replicated"
 PAST_US = "have it listen at 127.0.0.1: what it answers by this way may be lost with its machine"
 _LAST_STANDARD_STREAM = 2
 
@@ -53,6 +54,9 @@ class Warnings:
         if HIDDEN not in self._named and any(map(is_hidden, pids)):
             log.error(HIDDEN, hint="run Outlive as the service's user, or give it the capability SYS_PTRACE")
             self._named.add(HIDDEN)
+        if self._shown and STALE not in self._named and any(_finds_other(pid, self._work, self._shown) for pid in pids):
+            log.warning(STALE, path=str(self._shown), hint="if the service uses that path, restart it")
+            self._named.add(STALE)
         self._named |= files | addresses
 
 
@@ -66,14 +70,22 @@ def strays(pids: Iterable[int], work: Path, shown: Path | None = None) -> set[st
 
 
 def _outside(pid: int, work: Path, shown: Path | None) -> Iterator[str]:
-    inside = (f"{work}/", f"{shown}/") if shown and not _is_unmounted(pid, work, shown) else (f"{work}/",)
+    inside = (f"{work}/", f"{shown}/") if shown and not _finds_other(pid, work, shown) else (f"{work}/",)
     for one in descriptors([pid]):
         if one.number > _LAST_STANDARD_STREAM and not one.name.startswith(inside):  # those come from us
             yield one.name
 
 
-def _is_unmounted(pid: int, work: Path, shown: Path) -> bool:
-    """Say whether a process finds another directory at `shown`. A mount ends when the user deletes what it covers."""
+def is_unmounted(pid: int, work: Path, shown: Path) -> bool:
+    """Say whether a process finds the user's own directory at `shown`. A mount ends when what it covers is deleted."""
+    try:
+        return shown.samefile(f"/proc/{pid}/root{shown}") and not shown.samefile(work)
+    except OSError:  # nothing can be written there
+        return False
+
+
+def _finds_other(pid: int, work: Path, shown: Path) -> bool:
+    """Say whether a process finds something else than `work` at `shown`."""
     try:
         return not work.samefile(f"/proc/{pid}/root{shown}")
     except OSError:
