@@ -299,16 +299,20 @@ async def test_a_server_that_was_slow_to_hang_up_is_asked_without_its_handler(
         await server.wait()
 
 
-async def test_no_write_waits_for_a_sign_of_a_service_that_gives_none(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("closes", [True, False])
+async def test_no_write_waits_for_a_sign_of_a_service_that_gives_none(
+    monkeypatch: pytest.MonkeyPatch, closes: bool
+) -> None:
     """It refuses a malformed request, and keeps a half-closed connection, as hypercorn does."""
-    monkeypatch.setattr(limits, "SERVICE_SIGN_SECONDS_MAX", 60)
+    monkeypatch.setattr(limits, "SERVICE_SIGN_SECONDS_MAX", 60 if closes else 0.5)
     kept = []
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         kept.append(writer)
         if await reader.read(1024):
             writer.write(http(b"", 400))
-            writer.close()
+            if closes:
+                writer.close()
 
     address = free_address()
     async with await asyncio.start_server(serve, *split_address(address)), asyncio.timeout(20):

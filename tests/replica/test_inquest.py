@@ -15,7 +15,7 @@ from tests.replica.parts import WORLD, Answer, Request, call, hang, http, until
 
 from outlive import limits
 from outlive.replica.halts import Ruling
-from outlive.replica.inquest import Inquest
+from outlive.replica.inquest import SEARCHING, Inquest
 from outlive.replica.notes import Report, SetAside
 from outlive.replica.peers import CODEC, Answers
 from outlive.replica.reads import Read, Reads
@@ -75,6 +75,7 @@ async def test_a_command_that_ends_the_service_later_is_named_and_can_be_undone(
     copy.tiny.answer = ends_later(copy, b"7", seconds)
     copy.deliver(*range(1, 31))
     copy.run()
+    await until(lambda: SEARCHING in copy.recovery.why_rebuilt, 60)
     await until(lambda: copy.majority.rulings.fatal, 60)
     fatal = copy.majority.rulings.fatal
     assert fatal is not None

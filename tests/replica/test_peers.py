@@ -6,7 +6,8 @@ import pytest
 
 from outlive.errors import Misbehaviour
 from outlive.replica.answers import DIGEST_BYTES, NOT_EXECUTED, SAID_503, UNKNOWN, Ledger
-from outlive.replica.peers import CODEC, Answers, Peer, decoded
+from outlive.replica.peers import CODEC, Answers, Peer, Peers, decoded
+from outlive.types import ReplicaId
 
 KIND = b"k" * 16
 ONE, TWO, THREE = (bytes([number]) * DIGEST_BYTES for number in (1, 2, 3))
@@ -46,3 +47,10 @@ def test_nor_is_who_has_lost_its_answer_to_what_is_set_aside(agreed_there: int, 
     peer = Peer(Answers(1, UNKNOWN + TWO, agreed_there, 1, 0, KIND), 0.0, same_kind=True)
     peer.hold_to(Ledger(1, NOT_EXECUTED), 1)
     assert peer.digests(2, 2) == left
+
+
+def test_an_answer_is_awaited_only_if_somebody_may_have_it() -> None:
+    peers = Peers(ReplicaId(1), lambda: 0.0)
+    assert [peers.may_tell(1, voters) for voters in (1, 3)] == [False, True]
+    peers[ReplicaId(2)] = Peer(Answers(2, TWO, 2, 2, 0, KIND), 0.0, same_kind=True)
+    assert [peers.may_tell(index, 3) for index in (1, 2, 3)] == [False, True, False]

@@ -13,9 +13,11 @@ from tests.storage.made import made
 
 from outlive import limits
 from outlive.replica import recheck
+from outlive.replica.answers import SAID_503
 from outlive.replica.majority import Trouble
+from outlive.replica.peers import CODEC, Answers
 from outlive.replica.recheck import Recheck
-from outlive.types import Outcome
+from outlive.types import Outcome, ReplicaId
 
 LAST = 26
 OUTVOTED = Trouble(LAST, "the body", blame="copy", status=200, request=b"POST /items HTTP/1.1")
@@ -275,3 +277,17 @@ async def test_a_copy_that_never_gets_to_the_command_lets_go_of_the_log(copy: Co
 
     await outvote(copy, is_rebuilt_at_once)
     assert kept == [True] * recheck.STARTS_MAX + [False]
+
+
+async def test_a_start_from_a_peers_snapshot_waits_for_the_answers_to_the_log(tmp_path: Path) -> None:
+    """An early start would else be held to none of them."""
+    copy = Copy(1, tmp_path, Mesh())
+    agreement = copy.majority.agreement
+    copy.restorer.awaits_answers = lambda index, _: agreement.awaits_answers(index, 3)
+    copy.deliver(1)
+    made(copy.store, 1)
+    told = CODEC.encode(Answers(1, SAID_503, 1, 1, 0, agreement.kind))
+    asyncio.get_running_loop().call_later(0.2, agreement.on_message, ReplicaId(2), told)
+    assert await copy.restorer.newest()
+    agreement.restart(1)
+    assert agreement.said_503(1)

@@ -275,9 +275,8 @@ class Agreement:
 
     def is_given_up(self, index: Index) -> bool:
         """Say whether a command may have succeeded, and an operator has let go of that answer."""
-        return (
-            index in self.excuses and self._ledger.first <= index <= self.agreed and self._ledger.get(index) == UNKNOWN
-        )
+        is_held = self._ledger.first <= index <= self.agreed
+        return is_held and index in self.excuses and self._ledger.get(index) == UNKNOWN
 
     def keep_failure(self, index: Index, digest: bytes) -> None:
         """Take a failure as the agreed answer in place of one that is given up: a retrial has confirmed it."""
@@ -325,6 +324,10 @@ class Agreement:
         """As `is_peer_past`, but a 503 does not count: that service may not have looked at the command."""
         only_503 = index > self.agreed and {*self.peers_answers(index)} == {SAID_503}
         return self.is_peer_past(index) and not (only_503 or self.said_503(index))
+
+    def awaits_answers(self, index: Index, voters: int) -> bool:
+        """Say whether answers up to `index` are missing that peers may still tell. A `restart` there drops all."""
+        return self.agreed < index and self._peers.may_tell(self.agreed + 1, voters)
 
     def peers_answers(self, index: Index) -> list[bytes]:
         """Return what peers have told of a command that is not agreed, if they know their answer."""

@@ -240,9 +240,8 @@ class Heartbeat:
         """
         if not self._gave_one:
             with contextlib.suppress(OSError):  # then the signs decide
-                async with asyncio.timeout(limits.SERVICE_SIGN_SECONDS_MAX):
-                    if await _answers_at_all(self._host, self._port):
-                        return False
+                if await _answers_at_all(self._host, self._port):
+                    return False
         for _ in range(limits.SIGNS_MISSED_SILENT):
             if await gives_sign(self._host, self._port, self._ready) is not False:
                 return False

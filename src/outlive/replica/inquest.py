@@ -38,6 +38,7 @@ from outlive.types import Command, Index
 log = structlog.get_logger(room="replica")
 
 ENDS_EACH_TIME = "the service ends soon after a command, each time"
+SEARCHING = "it is restarted several times, to find the request after which it ends"
 GUILTY_HINT = (
     "mend the service and run it with --keep-log; or replace this replica, if the service ends only here; or have"
     " `outlive deadletter drop --force %d` undo the request at all copies, though its client may have been told that"
@@ -89,6 +90,11 @@ class Inquest:
     def open(self) -> bool:
         """Whether the service has to outlive a rest before it may serve."""
         return self._ends > 1
+
+    @property
+    def is_searching(self) -> bool:
+        """Whether some command may be to blame, and none is named yet."""
+        return self._is_narrowing and self._rulings.fatal is None
 
     @property
     def _is_narrowing(self) -> bool:

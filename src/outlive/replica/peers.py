@@ -125,6 +125,12 @@ class Peers(dict[ReplicaId, Peer]):
         """Return those that were heard lately."""
         return [peer for replica, peer in self.items() if self.is_here(replica)]
 
+    def may_tell(self, index: Index, voters: int) -> bool:
+        """Say whether one can tell the agreed answer at `index`, or too few of so many voters are heard to know."""
+        here = self.here()
+        knowing = (peer for peer in here if peer.oldest <= index <= peer.agreed and not peer.has_other_log)
+        return any(knowing) or len(here) < voters // 2
+
     def median_ms(self, own_ms: int) -> int:
         """Return the median of all wall clocks."""
         now = self._clock()

@@ -35,7 +35,7 @@ from outlive.replica.apply import Applier
 from outlive.replica.broken_off import BAD_UPSTREAM, broken_off
 from outlive.replica.calls import CallFailed, Fate
 from outlive.replica.heartbeat import Heartbeat
-from outlive.replica.inquest import Inquest
+from outlive.replica.inquest import SEARCHING, Inquest
 from outlive.replica.letters import request_line
 from outlive.replica.majority import Trouble
 from outlive.replica.notes import Cause
@@ -266,7 +266,7 @@ class Recovery:
                     self._applier.stop()  # it never saw the first command, so that is no suspect
                 self._note_end()
                 self._suspect("ended")  # the end was seen before the call failed; `_unbearable_failure` does the same
-            self.why_rebuilt = why
+            self.why_rebuilt = f"{why}; {SEARCHING}" if self._inquest.is_searching else why
             log.warning("service is rebuilt", why=why, applied=self._applier.applied)
         finally:
             for task in tasks:

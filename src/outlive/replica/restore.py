@@ -108,6 +108,8 @@ class Restorer:
         """The service must not run while it gets its state."""
         self.log_is_coming: Callable[[], bool] = lambda: False
         """Whether the log ends before the newest snapshot, and peers will tell the rest."""
+        self.awaits_answers: Callable[[Index, int], bool] = lambda index, voters: False
+        """See `Agreement.awaits_answers`."""
         self.on_state_missing: Callable[[str], None] = lambda request: None
         """Told of a request that gets its agreed answer only from before a snapshot of this version."""
         self.version = ""
@@ -187,8 +189,14 @@ class Restorer:
         return snapshot
 
     async def _wait_for_log(self) -> None:
-        while self.log_is_coming():
+        while self.log_is_coming() or self._answers_are_coming():
             await asyncio.sleep(limits.SWEEP_SECONDS)
+
+    def _answers_are_coming(self) -> bool:
+        """A log that stays needs its answers. Without them, a later replay would execute what had failed."""
+        ordering, held = self._ordering, self._store.held
+        log_stays = held and ordering.base.slot < held[0].slot <= ordering.status().point
+        return bool(log_stays) and self.awaits_answers(held[0].index, len(ordering.membership.voters))
 
     @property
     def _first_slot(self) -> Slot:

@@ -175,6 +175,7 @@ class Copy:
         check = read_back.check if read_back else None
         self._restorer = Restorer(store, driver, ordering, transfer.obtain, check)
         self._restorer.log_is_coming, self._restorer.version = transfer.log_is_coming, version
+        self._restorer.awaits_answers = majority.agreement.awaits_answers
         if read_back is not None:
             self._restorer.on_state_missing = read_back.note_missing_state
             reads.on_read = read_back.samples.note
