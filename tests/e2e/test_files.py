@@ -211,13 +211,18 @@ def test_a_drain_answers_what_is_under_way(clusters: Clusters, project: Path, en
 
 
 @pytest.mark.slow  # it takes root
-def test_the_service_starts_again_once_the_users_directory_was_replaced(clusters: Clusters, project: Path) -> None:
+@pytest.mark.parametrize("is_link", [False, True])
+def test_the_service_starts_again_once_the_users_directory_was_replaced(
+    clusters: Clusters, project: Path, is_link: bool
+) -> None:
     """A mount ends with the directory that it covers, and an absolute path would lead to the new one."""
     (data := project.parent / "elsewhere").mkdir()
+    if is_link:
+        data.symlink_to(data.rename(project.parent / "v1"))
     (project / "start.sh").write_text(f"cd {data}; exec {sys.executable} {NOTES}\n")
     cluster = clusters.start(["sh", "start.sh"], "--files", str(data), project=project)
     assert write(cluster, "one")
-    data.rmdir()
+    (data.unlink if is_link else data.rmdir)()
     data.mkdir()
     eventually(lambda: "was deleted or replaced" in cluster.log(), 10, "it is named")
     assert eventually(lambda: read(cluster), 30, "the service is back") == ["one"]

@@ -60,3 +60,14 @@ def test_another_descriptor_may_write_anywhere(closed: bool, pair: Pair, log: Fi
             other.close()
         log.write(b"more")
         look(pair)
+
+
+def test_so_may_one_that_knows_the_file_without_a_name(pair: Pair) -> None:
+    with open(os.open(pair.root, os.O_TMPFILE | os.O_WRONLY | os.O_APPEND), "ab", buffering=0) as file:
+        file.write(DATA)
+        unnamed = Path(f"/proc/self/fd/{file.fileno()}")
+        os.link(unnamed, pair.root / "log", src_dir_fd=file.fileno())  # with any descriptor, Python follows the link
+        look(pair)
+        with unnamed.open("r+b") as other:
+            other.write(b"at the start")
+        look(pair)

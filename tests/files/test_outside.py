@@ -16,16 +16,14 @@ from outlive.files.image import Image
 from outlive.files.outside import Replacement, copy_out, refuse_partial, refuse_taken
 
 
-def test_an_image_comes_out_whole_into_an_empty_directory_or_a_new_one(tmp_path: Path) -> None:
+def test_an_image_comes_out_whole_into_a_new_directory(tmp_path: Path) -> None:
     image, writer = Image(tmp_path, 0), Writer(1)
     for place in range(1, 40):
         image.apply(place, writer.update())
-    (tmp_path / "empty").mkdir()
-    for name in ("empty", "new"):
-        copy_out(image.files, tmp_path / name)
-        assert tree(tmp_path / name) == tree(image.files)
+    copy_out(image.files, tmp_path / "new")
+    assert tree(tmp_path / "new") == tree(image.files)
     image.close()
-    assert {path.name for path in tmp_path.iterdir()} >= {"image", "taken", "empty", "new"}
+    assert {path.name for path in tmp_path.iterdir()} >= {"image", "taken", "new"}
     assert not [*tmp_path.glob(".*")], "nothing is left over"
 
 
@@ -47,6 +45,7 @@ async def test_other_files_make_the_image_like_themselves(tmp_path: Path) -> Non
 @pytest.mark.parametrize(
     ("refuse", "name", "why"),
     [
+        (refuse_taken, "empty", "something is there already"),
         (refuse_taken, "full", "something is there already"),
         (refuse_taken, "full/file", "something is there already"),
         (lambda path: copy_out(path.parent, path), "none/new", "can't write there: No such file or directory"),

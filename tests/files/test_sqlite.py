@@ -11,6 +11,7 @@ import sqlite3
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -385,3 +386,17 @@ def test_a_database_with_two_names_is_the_same_under_both(make: Make, tmp_path: 
         database.execute("INSERT INTO notes VALUES ('one more')")
         pair.look()
         assert (pair.image.files / "twin-notes.db-wal").read_bytes() == (pair.root / "notes.db-wal").read_bytes()
+
+
+@pytest.mark.parametrize("create", [os.mkdir, os.mkfifo])
+def test_something_else_may_have_the_name_of_the_wal_index(
+    make: Make, tmp_path: Path, create: Callable[[Path], None]
+) -> None:
+    pair = make()
+    with contextlib.closing(sqlite3.connect(tmp_path / "db")) as database:
+        database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE notes (text)")
+        for name in ("db", "db-wal"):
+            shutil.copy(tmp_path / name, pair.root)
+    create(pair.root / "db-shm")
+    pair.look()
+    assert (pair.image.files / "db-wal").read_bytes() == (pair.root / "db-wal").read_bytes()

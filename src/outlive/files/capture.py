@@ -127,6 +127,8 @@ class Capture:
         untold -= self._other_names(reported, there)
         changed |= dict.fromkeys(self._other_names(changed, there), False)
         closed = self._watch.closed | self._other_names(self._watch.closed, there)
+        for path in closed:
+            self._appends.forget(path)
         changes: list[Change | Unread] = [*self._read_logs(changed, closed)]
         if more := changed.keys() - looked_up:
             there |= self._find(more)
@@ -203,7 +205,7 @@ class Capture:
                 follower.close()
                 unreported |= {database, database + LOG}
         untold = (suspects - changed.keys() - unreported) | self.unreported.not_open(modified)
-        for path in {*unreported, *suspects, *self._watch.closed, *filter(changed.get, changed)}:
+        for path in {*unreported, *suspects, *filter(changed.get, changed)}:
             changed.setdefault(path, False)
             self._appends.forget(path)
         return untold

@@ -33,7 +33,7 @@ from outlive.files.mirror import Mirror, in_thread
 from outlive.files.outside import NOT_HERE, UNKNOWN, Replacement, copy_out
 from outlive.files.own import own_contents
 from outlive.files.reigns import Reign
-from outlive.files.strays import Warnings, is_unmounted
+from outlive.files.strays import Warnings, is_unmounted, real
 from outlive.ordering import Ordering
 from outlive.replica.processes import Processes
 from outlive.replica.service import NOT_UP, Prepare, Service
@@ -63,7 +63,7 @@ class Places(NamedTuple):
     gate: str
     """Where other replicas bring its clients, "host:port"."""
     shown: Path | None = None
-    """Where the service finds the working copy, if it has another path for it."""
+    """Where the service finds the working copy, if it has another path for it. Links on that path may change."""
     whole: bool = False
     """`own` is our copy of a whole project."""
     link: Path | None = None
@@ -77,7 +77,7 @@ class Places(NamedTuple):
 
     def check_mount(self, pid: int) -> None:
         """Raise StorageBroken if that process would write to the user's directory, which nobody replicates."""
-        if self.shown and is_unmounted(pid, self.work, self.shown):
+        if self.shown and is_unmounted(pid, self.work, real(self.shown)):
             what = f"{self.shown} was deleted or replaced, which has ended the mount of the service's files there"
             raise StorageBroken(what, "the service starts again on its files; leave that directory in place")
 
@@ -432,7 +432,7 @@ class Executor:
             copy_tree(image, work)
         except OSError as error:
             raise StorageBroken(f"the image can't be copied to {work}: {error}", "see whether there is room") from error
-        shown = os.fsencode(self._places.shown or "")
+        shown = os.fsencode(real(self._places.shown) if self._places.shown else "")
         self._capture = Capture(os.fsencode(work), os.fsencode(image), self._processes.started, shown)
 
     async def _end_service(self) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import os
 import tempfile
 from collections.abc import Iterator
@@ -52,7 +51,7 @@ def copy_out(image: Path, to: Path) -> None:
     try:
         draft = Path(tempfile.mkdtemp(prefix=f".{to.name}.", dir=to.parent))
     except OSError as error:
-        raise Misuse(f"can't write there: {error.strerror} - {to}", "name a directory beside which you may") from error
+        raise Misuse(f"can't write there: {error.strerror} - {to}", "name a new directory in a writable one") from error
     try:
         copy_tree(image, draft / "files")
         sync_file_system(draft)
@@ -66,16 +65,8 @@ def copy_out(image: Path, to: Path) -> None:
 
 
 def refuse_taken(to: Path, hint: str = "name a new directory, or move it away") -> None:
-    """Raise Misuse unless a directory may be made there."""
-    try:
-        taken = any(to.iterdir())
-    except FileNotFoundError:
-        return
-    except OSError as error:
-        if error.errno != errno.ENOTDIR:
-            raise Misuse(f"can't be read: {error.strerror} - {to}", "name a new directory") from error
-        taken = True
-    if taken:
+    """Raise Misuse if anything has that name. An empty directory would be replaced, and lose its rights and mounts."""
+    if os.path.lexists(to):
         raise Misuse(f"something is there already - {to}", hint)
 
 

@@ -22,6 +22,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import stat
 import struct
 from typing import NamedTuple
 
@@ -168,7 +169,9 @@ class WalFollower:
     def _count_committed(self) -> int:
         """Return how many frames are committed, by the wal-index: 0 if there is none (`locking_mode=EXCLUSIVE`)."""
         try:
-            with open(self._place + b"-shm", "rb", buffering=0) as index:
+            if not stat.S_ISREG(os.lstat(place := self._place + b"-shm").st_mode):
+                return 0  # clients may choose names, and a pipe would never open
+            with open(place, "rb", buffering=0) as index:
                 one, other = index.read(_INDEX.size), index.read(_INDEX.size)
         except FileNotFoundError:
             return 0

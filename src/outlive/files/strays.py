@@ -44,7 +44,8 @@ class Warnings:
         """Look at these processes. Blocks for some milliseconds."""
         if len(self._named) >= NAMED_MAX:
             return
-        files, addresses = strays(pids, self._work, self._shown), open_addresses(pids)
+        shown = self._shown and real(self._shown)
+        files, addresses = strays(pids, self._work, shown), open_addresses(pids)
         new = (os.fsencode(file).decode(errors="backslashreplace") for file in sorted(files - self._named))
         self.files = [*self.files, *new][:NAMED_MAX]
         for file in sorted(files - self._named):
@@ -54,7 +55,7 @@ class Warnings:
         if HIDDEN not in self._named and any(map(is_hidden, pids)):
             log.error(HIDDEN, hint="run Outlive as the service's user, or give it the capability SYS_PTRACE")
             self._named.add(HIDDEN)
-        if self._shown and STALE not in self._named and any(_finds_other(pid, self._work, self._shown) for pid in pids):
+        if shown and STALE not in self._named and any(_finds_other(pid, self._work, shown) for pid in pids):
             log.warning(STALE, path=str(self._shown), hint="if the service uses that path, restart it")
             self._named.add(STALE)
         self._named |= files | addresses
@@ -74,6 +75,11 @@ def _outside(pid: int, work: Path, shown: Path | None) -> Iterator[str]:
     for one in descriptors([pid]):
         if one.number > _LAST_STANDARD_STREAM and not one.name.startswith(inside):  # those come from us
             yield one.name
+
+
+def real(path: Path) -> Path:
+    """Return where a path leads now. `Path.resolve` would raise at a loop of links."""
+    return Path(os.path.realpath(path))
 
 
 def is_unmounted(pid: int, work: Path, shown: Path) -> bool:

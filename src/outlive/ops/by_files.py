@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import resource
 import socket
 from collections.abc import Callable, Coroutine
@@ -55,7 +54,7 @@ class ByFiles:
         data_dir = Path(config.data_dir)
         processes = processes_of(data_dir)
         self._service = compose.service(config, processes)
-        other_path = os.path.realpath(files.own) if config.app.protected else files.shown or files.mounted
+        other_path = files.own if config.app.protected else files.shown or files.mounted
         shown = Path(other_path) if other_path else None
         address, link = split_address(config.app.address), Path(files.link) if files.link else None
         places = Places(Path(files.own), Path(files.work), address, files.gate, shown, bool(files.shown), link)
