@@ -66,8 +66,10 @@ def test_so_may_one_that_knows_the_file_without_a_name(pair: Pair) -> None:
     with open(os.open(pair.root, os.O_TMPFILE | os.O_WRONLY | os.O_APPEND), "ab", buffering=0) as file:
         file.write(DATA)
         unnamed = Path(f"/proc/self/fd/{file.fileno()}")
-        os.link(unnamed, pair.root / "log", src_dir_fd=file.fileno())  # with any descriptor, Python follows the link
-        look(pair)
-        with unnamed.open("r+b") as other:
-            other.write(b"at the start")
-        look(pair)
+        os.link(unnamed, pair.root / "new", src_dir_fd=file.fileno())  # with any descriptor, Python follows the link
+        with (pair.root / "new").open("ab", buffering=0) as named:
+            look(pair)
+            with unnamed.open("r+b") as other:
+                other.write(b"at the start")
+            named.write(b"more")
+            look(pair)

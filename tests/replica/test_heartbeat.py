@@ -311,12 +311,14 @@ async def test_no_write_waits_for_a_sign_of_a_service_that_gives_none(
         kept.append(writer)
         if await reader.read(1024):
             writer.write(http(b"", 400))
-            if closes:
-                writer.close()
+            if not closes:
+                await reader.read()
+            writer.close()
 
     address = free_address()
     async with await asyncio.start_server(serve, *split_address(address)), asyncio.timeout(20):
         assert not await Heartbeat(address, "", lambda: False, never).is_silent_now()
+        await kept[0].wait_closed()
 
 
 async def test_a_full_queue_holds_no_question_up() -> None:

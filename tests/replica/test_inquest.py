@@ -539,8 +539,10 @@ async def test_a_slow_command_is_not_named_for_the_timer_of_an_earlier_one(copy:
     with_timer = ends_later(copy, b"1", 1.1)
 
     async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
-        await asyncio.sleep(1 if request.body == b"2" else 0)
-        await with_timer(request, writer)
+        if request.body == b"2":
+            asyncio.get_running_loop().call_later(1, writer.write, http(b""))
+        else:
+            await with_timer(request, writer)
 
     copy.tiny.answer = answer
     copy.deliver(1, 2)

@@ -281,7 +281,7 @@ async def test_a_copy_that_never_gets_to_the_command_lets_go_of_the_log(copy: Co
 
 async def test_a_start_from_a_peers_snapshot_waits_for_the_answers_to_the_log(tmp_path: Path) -> None:
     """An early start would else be held to none of them."""
-    copy = Copy(1, tmp_path, Mesh())
+    copy = Copy(1, tmp_path, Mesh(), replicas=1)  # so that no peer speaks unasked
     agreement = copy.majority.agreement
     copy.restorer.awaits_answers = lambda index, _: agreement.awaits_answers(index, 3)
     copy.deliver(1)
