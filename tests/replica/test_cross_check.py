@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from tests.replica.parts import Process, Request, TinyService, batch_of, command, http
+from tests.replica.parts import Process, Request, TinyService, batch_of, command, hang_up, http
 from tests.storage.made import CLUSTER, made
 
 from outlive import limits
@@ -308,3 +308,14 @@ async def test_writes_and_failures_count_though_the_session_table_has_dropped_th
     assert (await checked.report(end=end)).result == "passed"
     checked.shop.forgets = ("likes",)
     assert (await checked.report(end=end)).result == "failed"
+
+
+async def test_unanswered_probes_leave_time_for_the_rest_of_the_check(
+    checked: Checked, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("outlive.replica.cross_check.WEEDING_SECONDS_MAX", 0)
+    shop = checked.shop
+    shop.answer = lambda request, writer: (hang_up if "GET /orders" in request.line else shop.serve)(request, writer)
+    assert await checked.report() == DrillReport("passed", "GET /orders; GET /orders/2/like; GET /orders/2")
+    assert sum("GET /orders" in request.line for request in shop.got) == 0, "the restarted one got none"
+    assert len(checked.process.lives) <= 5

@@ -99,12 +99,3 @@ async def test_another_answer_is_named(
     pages.page = http(body, status)
     found = await asyncio.to_thread(samples.differing, snapshot)
     assert (found and str(found)) == (differs and f"GET /stock, {differs}")
-
-
-async def test_a_read_that_another_one_changes_is_no_sample(pages: Pages) -> None:
-    async def count(request: Request, writer: asyncio.StreamWriter) -> None:
-        writer.write(http(b"%d" % sum("/view" in one.line for one in pages.got), 200))
-
-    pages.answer, samples = count, Samples(pages.address)
-    samples.hear(get(target).head for target in ("/before", "/view", "/after"))
-    assert await asyncio.to_thread(samples.take, 1) == ()

@@ -78,7 +78,9 @@ class Places(NamedTuple):
     def check_mount(self, pid: int) -> None:
         """Raise StorageBroken if that process would write to the user's directory, which nobody replicates."""
         if self.shown and is_unmounted(pid, self.work, real(self.shown)):
-            what = f"{self.shown} was deleted or replaced, which has ended the mount of the service's files there"
+            what = (
+                f"{self.shown} was deleted or replaced, or a link to it was: it no longer leads to the service's files"
+            )
             raise StorageBroken(what, "the service starts again on its files; leave that directory in place")
 
 

@@ -5,8 +5,8 @@ deploy rests on its export. Sample reads only show what clients have read lately
 
 So two stand-ins execute the same log, and one is restarted from its export on the way and at the end. A counter that
 the export forgets shows in the answer to the next write, and a name that was taken in a refusal that turns into a
-success. Other data shows when both are *probed*: by a GET of the paths that were written to. No living copy is asked
-so, for some handlers take any method for a write.
+success. Other data shows when both are *probed*: by the sample reads, and a GET of the paths that were written
+to. No living copy is asked so, for some handlers take any method for a write.
 
 The one that was never restarted also has to come to the last snapshot's state. Nothing else checks that snapshot, and
 it may be wrong at all copies alike: a service that got SIGTERM with its sidecar may have closed its store already.
@@ -20,16 +20,15 @@ import asyncio
 import contextlib
 import functools
 import re
-from collections.abc import Iterator, Mapping, Sequence
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
-
-import msgspec
 
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered
 from outlive.replica.answers import is_lasting_refusal
 from outlive.replica.difference import CLOCK, Difference, summary
-from outlive.replica.samples import ANSWER, KEY_ORDER, UNANSWERED, place_of
+from outlive.replica.samples import UNANSWERED, place_of
 from outlive.replica.stand_in import (
     DrillReport,
     NotRestored,
@@ -49,6 +48,8 @@ PARENTS_MAX = 3
 """So many paths above each are probed, too."""
 RESTARTS_MAX = 2
 """On the way. Each adds a start of the service to the start of a run."""
+WEEDING_SECONDS_MAX = 8.0
+"""Probes without an answer must not use up the time of the whole check."""
 _FOR_THE_WRITE = re.compile(rb"^(?:content-[\w-]+|if(?:-[\w-]+)?|range|prefer):.*\n", re.IGNORECASE | re.MULTILINE)
 """With a write's conditions, a probe would get 304 or 412 whatever the service holds."""
 _IN_THE_SNAPSHOT = {"one": " (the snapshot has less)", "other": " (the snapshot has more)", "": ""}
@@ -77,10 +78,12 @@ async def cross_check(
     try:
         living = living_outcomes(end, errors)
         kinds = kinds_of_writes(log, end.index, living)
-        restarts, probes = [*restarts_for(kinds), end.index], probes_for(kinds)
+        wanted = [*(sample.head for sample in end.manifest.samples), *probes_for(kinds)]
+        restarts = [*restarts_for(kinds), end.index]
         await asyncio.to_thread(stand_in.find_nothing)
         if not kinds:  # no write has succeeded, but the service may still refuse its own export
             await stand_in.carry_on(end)
+        probes = wanted.copy()
         straight, first = await _differing(stand_in, start, end, log, restarts, probes)
         # An answer that tells the time differs too, but not in the same way twice.
         second = (await _differing(stand_in, start, end, log, restarts, probes))[1] if first else {}
@@ -94,7 +97,7 @@ async def cross_check(
         return DrillReport("not_restored", str(error))
     except (OutliveError, OSError) as error:
         return DrillReport("unclear", str(error))
-    unanswered = summary([place_of(head, "") for head in probes_for(kinds) if head not in probes], str)
+    unanswered = summary([place_of(head, "") for head in wanted if head not in probes], str)
     return DrillReport("unlike_log", unlike) if unlike else DrillReport("passed", unanswered)
 
 
@@ -133,11 +136,10 @@ async def _differing(
 ) -> tuple[Replay, dict[object, Difference]]:
     """Return the replay without a restart, and the requests that a restart changes, each by both of its answers.
 
-    What gets no answer even without a restart is taken out of `probes`, or it would hide those after it.
+    Only those `probes` stay in the list that are answered without a restart.
     """
     try:
-        while UNANSWERED in (straight := await stand_in.carry_on(start, log, end, probes=probes)).probed:
-            del probes[straight.probed.index(UNANSWERED)]
+        straight = await _weed_out(probes, functools.partial(stand_in.carry_on, start, log, end, probes=probes))
     except NotRestored as error:
         if start is not None and start.manifest.version != end.manifest.version:
             raise Misbehaviour(f"the snapshot before is another version's, and {error}") from error
@@ -149,9 +151,19 @@ async def _differing(
     for head, expected, got in zip(probes, straight.probed, restarted.probed, strict=False):
         if expected and got and expected != got:
             found[head, expected, got] = place_of(head)
-    if restarted.misread and restarted.misread.at != KEY_ORDER and not straight.misread:
-        found[restarted.misread] = msgspec.structs.replace(restarted.misread, at=ANSWER)
     return straight, found
+
+
+async def _weed_out(probes: list[bytes], replay: Callable[[], Awaitable[Replay]]) -> Replay:
+    """Take out each probe that gets no answer, and try the rest at a new stand-in; once time is up, drop those too."""
+    until = time.monotonic() + WEEDING_SECONDS_MAX
+    while UNANSWERED in (last := await replay()).probed:
+        at = last.probed.index(UNANSWERED)
+        if time.monotonic() > until or at == len(probes) - 1:
+            del probes[at:]
+            break
+        del probes[at]
+    return last
 
 
 def kinds_of_writes(log: Sequence[Delivered], end: Index, living: Mapping[Index, Outcome]) -> list[Kind]:

@@ -87,28 +87,18 @@ class Samples:
             _keep(self._recent, sample.head)
 
     def take(self, index: Index) -> tuple[Sample, ...]:
-        """Return the reads that the service, which rests at `index`, answers the same twice. Blocks.
-
-        All are sent before any is repeated. If one counts views and another shows them, the export is not to blame.
-        """
-        heads, now = [*reversed((self._recent | self._untold).values())], time.monotonic()
-        first = self._answered(heads, index, now + limits.SAMPLING_SECONDS_MAX / 2)
-        second = self._answered([sample.head for sample in first], index, now + limits.SAMPLING_SECONDS_MAX)
-        for varying in {*second} - {*first}:
-            self._recent.pop(_line(varying.head), None)
-        return tuple(sample for sample in second if sample in first)
-
-    def _answered(self, heads: Sequence[bytes], index: Index, until: float) -> list[Sample]:
-        """Return the reads that get 200, of as many as can be begun by then."""
-        samples = []
-        for head in heads:
-            if self._may_ask(head) and time.monotonic() <= until:
-                status, digest = self._ask(read_bytes(head, index, b""), limits.SAMPLE_SECONDS_MAX)
-                if status == 200:
-                    samples.append(Sample(head, digest))
-                else:
-                    self._recent.pop(_line(head), None)  # it may hang the service, or end it
-        return samples
+        """Return the reads that the service, which rests at `index`, answers the same twice. Blocks."""
+        samples, until = [], time.monotonic() + limits.SAMPLING_SECONDS_MAX
+        for line, head in reversed((self._recent | self._untold).items()):
+            if not self._may_ask(head) or time.monotonic() > until:
+                continue
+            request = read_bytes(head, index, b"")
+            status, digest = self._ask(request, limits.SAMPLE_SECONDS_MAX)
+            if status == 200 and self._ask(request, limits.SAMPLE_SECONDS_MAX) == (status, digest):
+                samples.append(Sample(head, digest))
+            else:
+                self._recent.pop(line, None)  # it may hang the service, or end it
+        return tuple(samples)
 
     def differing(self, snapshot: Snapshot) -> Difference | None:
         """Return the first of a snapshot's reads that the service now gives another answer to. Blocks."""
