@@ -10,7 +10,7 @@ import subprocess
 import time
 import uuid
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -475,3 +475,17 @@ def test_a_number_in_the_header_of_a_database_counts(tmp_path: Path, pragma: str
     with closing(sqlite3.connect(":memory:")) as database:
         images = [database.execute(f"PRAGMA {pragma} = {number}").connection.serialize() for number in (1, 2)]
     assert {place.where for place in Pair(tmp_path).of(*images)} == {f"the state, pragma {pragma}"}
+
+
+@pytest.mark.parametrize("unknown", ["latest", "notes"], ids=["a view", "a table"])
+@pytest.mark.parametrize("text", ["one", "two"])
+def test_logs_count_where_the_schema_is_that_of_a_newer_sqlite(pair: Pair, unknown: str, text: str) -> None:
+    with ExitStack() as stack:
+        for place, own in zip(pair.places, ("one", text), strict=True):
+            stack.enter_context(closing(sqlite3.connect(place / "db"))).executescript(f"""
+                PRAGMA journal_mode = WAL; CREATE TABLE notes (text); CREATE VIEW latest AS SELECT 1;
+                INSERT INTO notes VALUES ('{own}'); PRAGMA writable_schema = ON;
+                UPDATE sqlite_master SET sql = replace(sql, 'CREATE', 'CREATE NEWFANGLED') WHERE name = '{unknown}'
+            """)
+        found = pair.of_directories()
+    assert [one.is_in_bytes for one in found] == [unknown == "notes"] * (text == "two")

@@ -568,3 +568,23 @@ async def test_a_read_that_was_given_up_is_not_forgotten_over_a_later_answer(
     copy.tiny.answer = copy.tiny.count
     await copy.ready(2)
     assert copy.tiny.bodies() == [b"1", b"2"]
+
+
+async def test_commands_that_were_cut_short_together_go_one_by_one() -> None:
+    """Node sends no answer before it has executed all that came with it."""
+    copy = Copy(depth=16)
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if copy.applier.in_flight > 1 or request.body == b"8":
+            end_later(copy, 0)
+        else:
+            await copy.tiny.count(request, writer)
+
+    copy.tiny.answer = answer
+    copy.deliver(*range(1, 9))
+    copy.run()
+    try:
+        await until(lambda: copy.applier.applied >= 7)
+        assert len(copy.process.lives) <= 3
+    finally:
+        await copy.close()

@@ -135,7 +135,7 @@ class Applier:
         self.until: Index = FOR_EVER
         """No command after this one is taken: the service has to show that it outlives those before."""
         self.alone_until: Index = 0
-        """Up to here, the service gets one command at a time and nothing else: a replay was cut short there.
+        """Up to here, the service gets one command at a time and nothing else: calls were cut short there.
 
         It is never lowered, since every later replay may meet the same command."""
         self.stretch = 0

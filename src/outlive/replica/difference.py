@@ -272,7 +272,10 @@ def _names_super_journal(path: str) -> bool:
 def _of_databases(name: str, one: Path, other: Path) -> Iterator[Difference]:
     try:
         with closing(sqlite3.connect(one)) as first, closing(sqlite3.connect(other)) as second:
-            first.text_factory = second.text_factory = _Text
+            for database in (first, second):
+                database.text_factory = _Text
+                database.execute("PRAGMA writable_schema = ON")  # skips what only the service's newer SQLite can parse
+                database.execute("PRAGMA schema_version").fetchall()  # now closing it moves its log into its bytes
             yield from _of_schemas(name or WHOLE, first, second)
     except (sqlite3.Error, UnicodeDecodeError):
         yield from _of_bytes(name, one, other)

@@ -464,7 +464,7 @@ class Recovery:
         """
         index, command = self._applier.current_index, self._applier.current_command
         agreement = self._majority.agreement
-        if command is None or index > agreement.agreed:
+        if command is None or index > agreement.agreed or self._applier.in_flight > 1:
             return why
         if agreement.said_503(index):
             hint = HINT_AFTER_503
@@ -491,6 +491,9 @@ class Recovery:
             return
         first, last = self._applier.current_index, self._applier.last_sent
         self._applier.stop()
+        if first < last or self._majority.agreement.said_503(first):
+            # Any of them may be to blame. Sent together again, each innocent one could cost another rebuild.
+            self._applier.alone_until = max(self._applier.alone_until, last)
         if first <= self._majority.agreement.agreed:
             self._agreed_got_no_answer(first, last, alone=alone)
         elif self._majority.loading.has_served:  # else its snapshot or its start may make it end at any request
@@ -509,10 +512,7 @@ class Recovery:
         For that it has to be alone at the service, which the next replay sees to.
         """
         agreement = self._majority.agreement
-        said_503 = agreement.said_503(first)
-        if first < last or said_503:
-            self._applier.alone_until = max(self._applier.alone_until, last)
-        if first == last and said_503 and alone:
+        if first == last and agreement.said_503(first) and alone:
             agreement.omissions.note_no_answer(first)
             self._blame_request()
 
