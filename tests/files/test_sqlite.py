@@ -8,6 +8,7 @@ import random
 import shutil
 import signal
 import sqlite3
+import struct
 import subprocess
 import sys
 import time
@@ -400,3 +401,12 @@ def test_something_else_may_have_the_name_of_the_wal_index(
     create(pair.root / "db-shm")
     pair.look()
     assert (pair.image.files / "db-wal").read_bytes() == (pair.root / "db-wal").read_bytes()
+
+
+def test_a_log_with_an_absurd_page_size_is_a_plain_file(make: Make) -> None:
+    pair = make()
+    (pair.root / "x-shm").write_bytes(struct.pack("=16xI28x", 2**32 - 1) * 2)
+    (pair.root / "x-wal").write_bytes(log := HEADER.pack(0x377F0682, 3007000, 2**32 - 1, 0, 0, 0, 0, 0))
+    (pair.root / "x").write_bytes(b"SQLite format 3\0\x10\0\2\2")
+    pair.look()
+    assert (pair.image.files / "x-wal").read_bytes() == log

@@ -149,6 +149,12 @@ def test_files_come_out_and_go_in(cluster: Cluster, tmp_path: Path) -> None:
         assert ("old",) in database.execute("SELECT text FROM notes").fetchall()
 
 
+def test_a_file_that_is_left_beside_the_replicated_ones_is_named(cluster: Cluster) -> None:
+    assert outlive(cluster, "exec", "--", "touch", "app.log", "data/kept", "upload").returncode == 0
+    eventually(lambda: "place/upload" in cluster.log(), 30, "it is named")
+    assert not any(name in cluster.log() for name in ("app.log", "data/kept"))
+
+
 def test_nothing_is_answered_once_the_link_to_the_files_was_replaced(cluster: Cluster) -> None:
     assert write(cluster, "kept")
     assert outlive(cluster, "exec", "--", "sh", "-c", "rm data; mkdir data; echo lost >data/note").returncode == 2

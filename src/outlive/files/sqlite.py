@@ -40,6 +40,8 @@ _SHARED_BYTE = 0x40000002
 _LOCK = struct.Struct("hhqqi4x")
 """`struct flock`, see fcntl(2)."""
 _MAGIC = (0x377F0682, 0x377F0683)
+_PAGE_SIZES = frozenset(2**power for power in range(9, 17))
+"""A client may have uploaded the file, with a size at which our offsets would overflow."""
 
 
 class _Header(NamedTuple):
@@ -54,7 +56,8 @@ class _Header(NamedTuple):
         if len(data) < HEADER.size:
             return None
         magic, _, page_bytes, checkpoint, *salts, _, _ = HEADER.unpack(data)
-        return cls(page_bytes, checkpoint, (salts[0], salts[1])) if magic in _MAGIC else None
+        is_log = magic in _MAGIC and page_bytes in _PAGE_SIZES
+        return cls(page_bytes, checkpoint, (salts[0], salts[1])) if is_log else None
 
     @property
     def frame_bytes(self) -> int:

@@ -4,8 +4,10 @@ whoever comes to execute it; and addresses by which clients could get answers th
 
 from __future__ import annotations
 
+import itertools
 import os
 import re
+import time
 from collections.abc import Collection, Iterable, Iterator
 from pathlib import Path
 
@@ -14,6 +16,7 @@ import structlog
 from outlive.addresses import is_loopback, join_address
 from outlive.files.open_files import descriptors, is_hidden
 from outlive.replica.listeners import UNSEEN, listening
+from outlive.replica.place import Place
 
 log = structlog.get_logger(room="files")
 
@@ -23,6 +26,8 @@ PASSING = re.compile("/(tmp|var/tmp|run|dev|proc|sys)/")
 IPV4_MAPPED = "::ffff:"
 NAMED_MAX = 20
 """A service may open a new file for each request."""
+WALK_FACTOR = 200
+"""The working directory is walked for one part in so many of the time, however large the project is."""
 ELSEWHERE = "have it write to {files}, or to the relative path that --files names: other paths may lead past its copy"
 HIDDEN = "a process of the service can't be inspected: what it writes by mmap would be lost with its machine"
 STALE = "the directory was replaced, and what the service writes by this path is no longer replicated"
@@ -36,6 +41,9 @@ class Warnings:
     def __init__(self, work: Path, shown: Path | None) -> None:
         self._work = work
         self._shown = shown
+        self.place = Place()
+        """Where the service runs, if that is a copy of the project."""
+        self._walk_at = 0.0
         self._named: set[str] = set()
         self.files: list[str] = []
         """The first of the files that were named, as text that JSON can hold."""
@@ -45,7 +53,7 @@ class Warnings:
         if len(self._named) >= NAMED_MAX:
             return
         shown = self._shown and real(self._shown)
-        files, addresses = strays(pids, self._work, shown), open_addresses(pids)
+        files, addresses = strays(pids, self._work, shown) | self._left_in_place(), open_addresses(pids)
         new = (os.fsencode(file).decode(errors="backslashreplace") for file in sorted(files - self._named))
         self.files = [*self.files, *new][:NAMED_MAX]
         for file in sorted(files - self._named):
@@ -59,6 +67,19 @@ class Warnings:
             log.warning(STALE, path=str(self._shown), hint="if the service uses that path, restart it")
             self._named.add(STALE)
         self._named |= files | addresses
+
+    def _left_in_place(self) -> set[str]:
+        """Return files that it has written to its working directory. An upload is closed before `strays` sees it."""
+        directory, began = self.place.directory, time.monotonic()
+        if directory is None or began < self._walk_at:
+            return set()
+        try:
+            changed = (directory / name for name in self.place.strays() if not LOGS.search(f"/{name}"))
+            return {*map(str, itertools.islice(filter(os.path.isfile, changed), NAMED_MAX))}
+        except OSError:  # a file has gone meanwhile, and the next walk will do
+            return set()
+        finally:
+            self._walk_at = began + (time.monotonic() - began) * WALK_FACTOR
 
 
 def strays(pids: Iterable[int], work: Path, shown: Path | None = None) -> set[str]:

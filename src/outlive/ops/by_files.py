@@ -26,6 +26,7 @@ from outlive.ops.project import own_words, with_port
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.protocols.problems import problem
 from outlive.protocols.requests import Request
+from outlive.replica.place import Place
 from outlive.replica.processes import processes_of
 from outlive.replica.wiring import MeshChannel
 from outlive.transport import Channel, Transport
@@ -65,6 +66,8 @@ class ByFiles:
         )
         self._copy = copy = FilesCopy(ordering, mesh, self._service, processes, options)
         copy.on_turn = turned
+        if config.app.place and config.app.template:
+            copy.executor.warnings.place = Place(Path(config.app.place), Path(config.app.template))
         self._leaving = Leaving(MeshChannel(mesh, Channel.LEAVING))
         mesh.subscribe(Channel.LEAVING, self._leaving.on_message)
         self._reach = Reach(lambda: copy.mirror.reign, copy.welcome)
