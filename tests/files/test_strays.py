@@ -8,7 +8,7 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from outlive.files.strays import open_addresses, strays
+from outlive.files.strays import LeftFiles, open_addresses, strays
 
 
 def test_files_elsewhere_are_found_if_they_may_hold_state(tmp_path: Path) -> None:
@@ -52,3 +52,14 @@ def test_the_other_path_does_not_count_if_it_leads_elsewhere(tmp_path: Path) -> 
     (tmp_path / "work").mkdir()
     with (tmp_path / "notes.db").open("wb"):
         assert str(tmp_path / "notes.db") in strays([os.getpid()], tmp_path / "work", tmp_path)
+
+
+def test_one_left_file_of_each_directory_is_listed_while_it_is_there(tmp_path: Path) -> None:
+    left = LeftFiles(str(tmp_path), str(tmp_path / "no template"))
+    for name in ("uploads/a", "uploads/b", "tmp/pids/server", "dist/app.js", "app.pid"):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).touch()
+    for name in ("a", "b"):
+        left.walk()
+        assert left.files == [str(tmp_path / "uploads" / name)]
+        (tmp_path / "uploads" / name).unlink()

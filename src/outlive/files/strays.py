@@ -4,11 +4,11 @@ whoever comes to execute it; and addresses by which clients could get answers th
 
 from __future__ import annotations
 
-import itertools
+import asyncio
 import os
 import re
 import time
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
 
 import structlog
@@ -23,11 +23,14 @@ log = structlog.get_logger(room="files")
 LOGS = re.compile(r"/logs?/|\.log(\.\d+)?$")
 PASSING = re.compile("/(tmp|var/tmp|run|dev|proc|sys)/")
 """Matches directories whose contents a service can do without."""
+MADE_ANEW = re.compile(r"(^|/)(te?mp|\.?cache)/|^(\.next|build|dist|obj|target)/|\.pid$")
+"""The same within a project."""
 IPV4_MAPPED = "::ffff:"
 NAMED_MAX = 20
 """A service may open a new file for each request."""
-WALK_FACTOR = 200
-"""The working directory is walked for one part in so many of the time, however large the project is."""
+WALK_PAUSE_SECONDS_MIN, WALK_PAUSE_FACTOR = 2.0, 200
+"""A pause is so many times as long as the walk before it, so a large project slows nobody down."""
+NOT_REPLICATED = "the service writes a file that is not replicated"
 ELSEWHERE = "have it write to {files}, or to the relative path that --files names: other paths may lead past its copy"
 HIDDEN = "a process of the service can't be inspected: what it writes by mmap would be lost with its machine"
 STALE = "the directory was replaced, and what the service writes by this path is no longer replicated"
@@ -41,9 +44,6 @@ class Warnings:
     def __init__(self, work: Path, shown: Path | None) -> None:
         self._work = work
         self._shown = shown
-        self.place = Place()
-        """Where the service runs, if that is a copy of the project."""
-        self._walk_at = 0.0
         self._named: set[str] = set()
         self.files: list[str] = []
         """The first of the files that were named, as text that JSON can hold."""
@@ -53,11 +53,11 @@ class Warnings:
         if len(self._named) >= NAMED_MAX:
             return
         shown = self._shown and real(self._shown)
-        files, addresses = strays(pids, self._work, shown) | self._left_in_place(), open_addresses(pids)
-        new = (os.fsencode(file).decode(errors="backslashreplace") for file in sorted(files - self._named))
+        files, addresses = strays(pids, self._work, shown), open_addresses(pids)
+        new = map(_as_text, sorted(files - self._named))
         self.files = [*self.files, *new][:NAMED_MAX]
         for file in sorted(files - self._named):
-            log.warning("the service writes a file that is not replicated", file=file, hint=ELSEWHERE)
+            log.warning(NOT_REPLICATED, file=file, hint=ELSEWHERE)
         for address in sorted(addresses - self._named):
             log.warning("clients may come to the service past this replica", address=address, hint=PAST_US)
         if HIDDEN not in self._named and any(map(is_hidden, pids)):
@@ -68,18 +68,49 @@ class Warnings:
             self._named.add(STALE)
         self._named |= files | addresses
 
-    def _left_in_place(self) -> set[str]:
-        """Return files that it has written to its working directory. An upload is closed before `strays` sees it."""
-        directory, began = self.place.directory, time.monotonic()
-        if directory is None or began < self._walk_at:
-            return set()
+
+class LeftFiles:
+    """Files that the service has written to its copy of the project. An upload is closed before `strays` sees it."""
+
+    def __init__(self, directory: str | None, template: str | None) -> None:
+        self._place = Place(Path(directory), Path(template)) if directory and template else Place()
+        self._named: set[str] = set()
+        self.files: list[str] = []
+        """One for each directory at the top, as of the last walk."""
+
+    async def run(self, executes: Callable[[], object]) -> None:
+        """Walk now and then while this replica `executes` the service; ends by being cancelled."""
+        while True:
+            began = time.monotonic()
+            if executes():
+                await asyncio.to_thread(self.walk)
+            await asyncio.sleep(max(WALK_PAUSE_SECONDS_MIN, (time.monotonic() - began) * WALK_PAUSE_FACTOR))
+
+    def walk(self) -> None:
+        """Find them, and name those of a new directory in the log. Blocks."""
         try:
-            changed = (directory / name for name in self.place.strays() if not LOGS.search(f"/{name}"))
-            return {*map(str, itertools.islice(filter(os.path.isfile, changed), NAMED_MAX))}
-        except OSError:  # a file has gone meanwhile, and the next walk will do
-            return set()
-        finally:
-            self._walk_at = began + (time.monotonic() - began) * WALK_FACTOR
+            names = [name for name in self._place.strays() if not (LOGS.search(f"/{name}") or MADE_ANEW.search(name))]
+        except FileNotFoundError:
+            return  # a file has gone meanwhile, and the next walk will do
+        except OSError as error:
+            self._warn_once("", "the service's directory can't be searched for stray files", why=str(error))
+            return
+        found: dict[str, str] = {}
+        for name in names:
+            if len(found) < NAMED_MAX and os.path.isfile(file := f"{self._place.directory}/{name}"):
+                found.setdefault(name.partition("/")[0], _as_text(file))
+        self.files = [*found.values()]
+        for top, file in found.items():
+            self._warn_once(top, NOT_REPLICATED, file=file, hint=ELSEWHERE)
+
+    def _warn_once(self, top: str, what: str, **details: str) -> None:
+        if top not in self._named and len(self._named) < NAMED_MAX:
+            self._named.add(top)
+            log.warning(what, **details)
+
+
+def _as_text(file: str) -> str:
+    return os.fsencode(file).decode(errors="backslashreplace")
 
 
 def strays(pids: Iterable[int], work: Path, shown: Path | None = None) -> set[str]:

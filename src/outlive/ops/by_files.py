@@ -18,6 +18,7 @@ from outlive.files.front import FilesFront
 from outlive.files.isolation import Isolation
 from outlive.files.leaving import Leaving
 from outlive.files.reach import Reach
+from outlive.files.strays import LeftFiles
 from outlive.intercept.connection import Respond
 from outlive.ops import compose
 from outlive.ops.hatch import Hatch
@@ -26,7 +27,6 @@ from outlive.ops.project import own_words, with_port
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.protocols.problems import problem
 from outlive.protocols.requests import Request
-from outlive.replica.place import Place
 from outlive.replica.processes import processes_of
 from outlive.replica.wiring import MeshChannel
 from outlive.transport import Channel, Transport
@@ -66,8 +66,7 @@ class ByFiles:
         )
         self._copy = copy = FilesCopy(ordering, mesh, self._service, processes, options)
         copy.on_turn = turned
-        if config.app.place and config.app.template:
-            copy.executor.warnings.place = Place(Path(config.app.place), Path(config.app.template))
+        self._left = LeftFiles(config.app.place, config.app.template)
         self._leaving = Leaving(MeshChannel(mesh, Channel.LEAVING))
         mesh.subscribe(Channel.LEAVING, self._leaving.on_message)
         self._reach = Reach(lambda: copy.mirror.reign, copy.welcome)
@@ -109,7 +108,8 @@ class ByFiles:
 
     def duties(self) -> list[Coroutine[Any, Any, None]]:
         """Return what goes on until the end."""
-        return [self._copy.run(), self._hatch.run(), self._reach.run(), self._isolation.run()]
+        walks = self._left.run(lambda: self._copy.executor.gate)
+        return [self._copy.run(), self._hatch.run(), self._reach.run(), self._isolation.run(), walks]
 
     def handle(self, request: Request, respond: Respond) -> None:
         """Refuse: there are no dead letters."""
@@ -150,7 +150,7 @@ class ByFiles:
             "lag": max(0, self._ordering.status().last_index - mirror.index),
             "state_mode": "files",
             "executes": self._copy.executor.gate is not None,
-            "not_replicated": self._copy.executor.warnings.files if self._copy.executor.gate else [],
+            "not_replicated": self._copy.executor.warnings.files + self._left.files if self._copy.executor.gate else [],
             "app_pid": service.pid,
             "restarts": service.restarts,
             "connections": len(self._front),

@@ -6,7 +6,7 @@ deploy rests on its export. Sample reads only show what clients have read lately
 So two stand-ins execute the same log, and one is restarted from its export on the way and at the end. A counter that
 the export forgets shows in the answer to the next write, and a name that was taken in a refusal that turns into a
 success. Other data shows when both are *probed*: by the sample reads, and a GET of the paths that were written
-to. No living copy is asked so, for some handlers take any method for a write.
+to. No living copy gets that GET, for some handlers take any method for a write.
 
 The one that was never restarted also has to come to the last snapshot's state. Nothing else checks that snapshot, and
 it may be wrong at all copies alike: a service that got SIGTERM with its sidecar may have closed its store already.
@@ -156,13 +156,15 @@ async def _differing(
 
 async def _weed_out(probes: list[bytes], replay: Callable[[], Awaitable[Replay]]) -> Replay:
     """Take out each probe that gets no answer, and try the rest at a new stand-in; once time is up, drop those too."""
+    last = await replay()
     until = time.monotonic() + WEEDING_SECONDS_MAX
-    while UNANSWERED in (last := await replay()).probed:
+    while UNANSWERED in last.probed:
         at = last.probed.index(UNANSWERED)
         if time.monotonic() > until or at == len(probes) - 1:
             del probes[at:]
             break
         del probes[at]
+        last = await replay()
     return last
 
 
