@@ -260,6 +260,8 @@ def test_a_migration_does_not_hide_a_read_that_has_changed(clusters: Clusters) -
         with Client(url) as client:
             assert client.ask("GET", "/last").status == 200
     write_and_stop(cluster)
+    for settings in cluster.data_dir.glob("r?/sidecar.toml"):
+        settings.unlink()  # so there is no cross-check, as on servers: it would refuse this deploy
     cluster = clusters.start([*NOTES, "--forget"], "--snapshot", "http")
     (line, *_) = (line for line in cluster.log().splitlines() if UNCONFIRMED in line)
     assert "changes GET /last, its answer" in line
