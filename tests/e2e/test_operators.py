@@ -142,13 +142,18 @@ def assert_runs(clusters: Clusters, command: tuple[str, ...], expected: list[str
     assert cluster.stop() == 0
 
 
-def test_the_operator_chooses_between_a_last_snapshot_and_a_log_that_differ(clusters: Clusters) -> None:
+def stop_with_emptied_files(clusters: Clusters) -> Cluster:
     cluster = clusters.start((*ITEMS, "items"), *DIRECTORY)
     assert post(cluster, "one") == 201
     cluster.settled()
     for file in cluster.data_dir.glob("r*/app/*"):
         file.unlink()
     assert cluster.stop() == 0
+    return cluster
+
+
+def test_the_operator_chooses_between_a_last_snapshot_and_a_log_that_differ(clusters: Clusters) -> None:
+    cluster = stop_with_emptied_files(clusters)
     refused = Cluster((*ITEMS, "items"), cluster.directory, *DIRECTORY)
     clusters.started.append(refused)
     assert refused.process.wait(90) == 3
@@ -169,12 +174,7 @@ def test_the_operator_chooses_between_a_last_snapshot_and_a_log_that_differ(clus
 
 
 def test_an_emptied_snapshot_counts_if_the_operator_trusts_it(clusters: Clusters) -> None:
-    cluster = clusters.start((*ITEMS, "items"), *DIRECTORY)
-    assert post(cluster, "one") == 201
-    cluster.settled()
-    for file in cluster.data_dir.glob("r*/app/*"):
-        file.unlink()
-    assert cluster.stop() == 0
+    stop_with_emptied_files(clusters)
     cluster = clusters.start((*ITEMS, "items"), *DIRECTORY, "--trust", "snapshot")
     assert (items(cluster), cluster.stop()) == ([], 0)
 

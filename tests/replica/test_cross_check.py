@@ -111,14 +111,16 @@ class Checked:
             living.execute(one.head.decode(), one.body)
         return made(self.store, len(self._executed), living.execute("GET /snapshot")[0], self._sessions.dump())
 
-    async def report(self, *ignored: str, start: Snapshot | None = None, end: Snapshot | None = None) -> DrillReport:
+    async def report(
+        self, *ignored: str, start: Snapshot | None = None, later: Snapshot | None = None, end: Snapshot | None = None
+    ) -> DrillReport:
         address, work = self.shop.address, self.directory / str(len(self.process.lives))
         driver, samples = HttpDriver(address, "/snapshot", "/snapshot"), Samples(address, ignored)
         stand_in = StandIn(
             work, self.process, driver, samples, CopyOptions(CLUSTER, ALONE, address, work, HttpLimits())
         )
         log = self.log[start.slot if start else 0 :]
-        return await cross_check(stand_in, start, end or self.snapshot(), log, self.errors)
+        return await cross_check(stand_in, start, end or self.snapshot(), log, self.errors, later)
 
 
 @pytest.fixture
@@ -205,15 +207,15 @@ async def test_a_snapshot_is_checked_even_if_no_write_has_succeeded(
     assert (await checked.report(end=made(checked.store, 4, state, SessionTable().dump()))).result == result
 
 
-@pytest.mark.parametrize(("answered", "result"), [(2, "unlike_log"), (5, "unclear")])
+@pytest.mark.parametrize(("answered", "result"), [(2, "unlike_log"), (8, "unlike_log"), (5, "unclear")])
 async def test_a_replay_that_answers_wrongly_vouches_for_no_snapshot(
     tmp_path: Path, answered: int, result: str
 ) -> None:
-    """In the replay, the second ticket gets the number 2."""
+    """In the replay, the second ticket gets the number 2. From the later snapshot it gets 8."""
     checked, sessions = Checked(tmp_path, [b"/tickets"] * 3), SessionTable()
     sessions.store(2, command(2), Outcome(200, b"Location: /tickets/%d\r\n" % answered, b"null"))
-    end = made(checked.store, 2, b"{}", sessions.dump())
-    assert (await checked.report(end=end)).result == result
+    later, end = made(checked.store, 1, b'{"last_id": 7}'), made(checked.store, 2, b"{}", sessions.dump())
+    assert (await checked.report(later=later, end=end)).result == result
 
 
 @pytest.mark.parametrize(

@@ -140,7 +140,8 @@ async def _cross_checked(
         return DrillReport("unclear", error.what)
     if not log or log[-1].point < end.slot:
         return DrillReport("unclear", "the log here ends before it")
-    return await cross_check(stand_in, start, end, log, errors)
+    later = next((one for one in given if log[0].point <= one.slot and one.index < end.index), None)
+    return await cross_check(stand_in, start, end, log, errors, later)
 
 
 def _start_for(end: Snapshot, given: Sequence[Snapshot], log_start: Slot) -> Snapshot | None:

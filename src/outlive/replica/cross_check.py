@@ -68,13 +68,31 @@ class Kind(NamedTuple):
 
 
 async def cross_check(
-    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered], errors: Mapping[Index, int]
+    stand_in: StandIn,
+    start: Snapshot | None,
+    end: Snapshot,
+    log: Sequence[Delivered],
+    errors: Mapping[Index, int],
+    later: Snapshot | None = None,
 ) -> DrillReport:
     """Check the export of a service that executes `log` from `start`, or from the beginning, up to `end`.
 
-    It is not enough that a later snapshot leads to `end`: a new member starts further back, and would part.
     `errors` has the status of each command that failed at the living copies.
+    If the check can't tell, a replay from the `later` snapshot may still show that `end` is wrong.
+    It can't show that `end` is right: a new member starts further back, and might part.
     """
+    report = await _check(stand_in, start, end, log, errors)
+    if report.result in {"unclear", "not_restored"} and later is not None:
+        rest = [entry for entry in log if entry.point > later.slot]
+        with contextlib.suppress(OutliveError, OSError):  # that leaves the first report, which has a reason
+            if unlike := await _unlike_log(stand_in, later, end, rest, living_outcomes(end, errors)):
+                return DrillReport("unlike_log", unlike)
+    return report
+
+
+async def _check(
+    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered], errors: Mapping[Index, int]
+) -> DrillReport:
     try:
         living = living_outcomes(end, errors)
         kinds = kinds_of_writes(log, end.index, living)
@@ -83,10 +101,11 @@ async def cross_check(
         await asyncio.to_thread(stand_in.find_nothing)
         if not kinds:  # no write has succeeded, but the service may still refuse its own export
             await stand_in.carry_on(end)
-        probes = wanted.copy()
-        straight, first = await _differing(stand_in, start, end, log, restarts, probes)
+        differing = functools.partial(_differing, stand_in, start, end, log, restarts)
+        straight, probes = await _straight(stand_in, start, end, log, wanted)
+        first = await differing(straight, probes)
         # An answer that tells the time differs too, but not in the same way twice.
-        second = (await _differing(stand_in, start, end, log, restarts, probes))[1] if first else {}
+        second = await differing(*await _straight(stand_in, start, end, log, probes)) if first else {}
         if lost := next((place for answers, place in first.items() if answers in second), None):
             return not_taken_back(lost)
         unlike = await _unlike_log(stand_in, start, end, log, living) if stand_in.between(straight.state, end) else ""
@@ -126,24 +145,28 @@ async def _unlike_log(
     raise Misbehaviour(f"it differs in {places[0]}, but that may go by the clock")
 
 
+async def _straight(
+    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered], probes: Sequence[bytes]
+) -> tuple[Replay, Sequence[bytes]]:
+    """Return a replay without a restart, and the probes that it answered."""
+    try:
+        return await _weed_out(probes, lambda some: stand_in.carry_on(start, log, end, probes=some))
+    except NotRestored as error:
+        if start is not None and start.manifest.version != end.manifest.version:
+            raise Misbehaviour(f"the snapshot before is another version's, and {error}") from error
+        raise
+
+
 async def _differing(
     stand_in: StandIn,
     start: Snapshot | None,
     end: Snapshot,
     log: Sequence[Delivered],
     restarts: Sequence[Index],
-    probes: list[bytes],
-) -> tuple[Replay, dict[object, Difference]]:
-    """Return the replay without a restart, and the requests that a restart changes, each by both of its answers.
-
-    Only those `probes` stay in the list that are answered without a restart.
-    """
-    try:
-        straight = await _weed_out(probes, functools.partial(stand_in.carry_on, start, log, end, probes=probes))
-    except NotRestored as error:
-        if start is not None and start.manifest.version != end.manifest.version:
-            raise Misbehaviour(f"the snapshot before is another version's, and {error}") from error
-        raise
+    straight: Replay,
+    probes: Sequence[bytes],
+) -> dict[object, Difference]:
+    """Return the requests that a restart changes, each by both of its answers."""
     restarted = await stand_in.carry_on(start, log, end, probes=probes, restarts=restarts)
     found: dict[object, Difference] = {}
     for index, place in stand_in.misanswered(restarted, straight.outcomes, log).items():
@@ -151,21 +174,22 @@ async def _differing(
     for head, expected, got in zip(probes, straight.probed, restarted.probed, strict=False):
         if expected and got and expected != got:
             found[head, expected, got] = place_of(head)
-    return straight, found
+    return found
 
 
-async def _weed_out(probes: list[bytes], replay: Callable[[], Awaitable[Replay]]) -> Replay:
+async def _weed_out(
+    probes: Sequence[bytes], replay: Callable[[Sequence[bytes]], Awaitable[Replay]]
+) -> tuple[Replay, Sequence[bytes]]:
     """Take out each probe that gets no answer, and try the rest at a new stand-in; once time is up, drop those too."""
-    last = await replay()
+    last = await replay(probes)
     until = time.monotonic() + WEEDING_SECONDS_MAX
     while UNANSWERED in last.probed:
         at = last.probed.index(UNANSWERED)
         if time.monotonic() > until or at == len(probes) - 1:
-            del probes[at:]
-            break
-        del probes[at]
-        last = await replay()
-    return last
+            return last, probes[:at]
+        probes = [*probes[:at], *probes[at + 1 :]]
+        last = await replay(probes)
+    return last, probes
 
 
 def kinds_of_writes(log: Sequence[Delivered], end: Index, living: Mapping[Index, Outcome]) -> list[Kind]:
