@@ -176,6 +176,8 @@ class FilesConfig(Struct, frozen=True, forbid_unknown_fields=True):
     """Where the service runs, and finds `work`, if that is the whole project; else empty."""
     link: str = ""
     """The link to `work` in the service's copy of the project."""
+    alias: str = ""
+    """Another path of the user's directory, by a link to the project. It leads to `work` even if the link changes."""
     mounted: str = ""
     """Where somebody else has mounted `work` for the service."""
     protocol: Protocol = "http"

@@ -226,3 +226,20 @@ def test_the_service_starts_again_once_the_users_directory_was_replaced(
     data.mkdir()
     eventually(lambda: "was deleted or replaced" in cluster.log(), 10, "it is named")
     assert eventually(lambda: read(cluster), 30, "the service is back") == ["one"]
+
+
+@pytest.mark.slow  # it takes root
+@pytest.mark.parametrize("files", ["current", "current/data"])
+def test_a_changed_link_to_the_project_leads_to_the_same_files(clusters: Clusters, project: Path, files: str) -> None:
+    (current := project.parent / "current").symlink_to(project)
+    (project / "start.sh").write_text(f"cd {current}/data; exec {sys.executable} {NOTES}\n")
+    cluster = clusters.start(["sh", "start.sh"], "--files", str(project.parent / files), project=project)
+    assert write(cluster, "one")
+    before = read(cluster)
+    (project.parent / "v2" / "data").mkdir(parents=True)
+    current.unlink()
+    current.symlink_to("v2")
+    eventually(lambda: "was deleted or replaced" in cluster.log(), 10, "it is named")
+    assert eventually(lambda: read(cluster), 30, "the service is back") == before
+    assert write(cluster, "two")
+    assert not [*(current / "data").iterdir()]

@@ -30,10 +30,11 @@ from outlive.files.entries import NOTHING, Lead, Name, Update, batch_of, entries
 from outlive.files.first_image import FirstImage
 from outlive.files.gate import Barrier, Gate
 from outlive.files.mirror import Mirror, in_thread
+from outlive.files.mount_points import MountPoints
 from outlive.files.outside import NOT_HERE, UNKNOWN, Replacement, copy_out
 from outlive.files.own import own_contents
 from outlive.files.reigns import Reign
-from outlive.files.strays import Warnings, is_unmounted, real
+from outlive.files.strays import Warnings, real
 from outlive.ordering import Ordering
 from outlive.replica.processes import Processes
 from outlive.replica.service import NOT_UP, Prepare, Service
@@ -68,20 +69,14 @@ class Places(NamedTuple):
     """`own` is our copy of a whole project."""
     link: Path | None = None
     """By which the service reaches the working copy from its own directory."""
+    mount_points: tuple[str, ...] = ()
+    """The user's paths at which we mount the working copy for the service."""
 
     def check_link(self) -> None:
         """Raise StorageBroken if the service has put something else there: nothing in that would be replicated."""
         if self.link and not (os.path.islink(self.link) and os.readlink(self.link).endswith(f"../{self.work.name}")):
             what = f"the service has replaced {self.link.name}, which was the link to its files"
             raise StorageBroken(what, "that is undone; give it {files} in its command, which it may replace")
-
-    def check_mount(self, pid: int) -> None:
-        """Raise StorageBroken if that process would write to the user's directory, which nobody replicates."""
-        if self.shown and is_unmounted(pid, self.work, real(self.shown)):
-            what = (
-                f"{self.shown} was deleted or replaced, or a link to it was: it no longer leads to the service's files"
-            )
-            raise StorageBroken(what, "the service starts again on its files; leave that directory in place")
 
 
 class Me(NamedTuple):
@@ -124,6 +119,7 @@ class Executor:
         self._numbers = itertools.count()
         """Of updates."""
         self._capture: Capture | None = None
+        self._mount_points = MountPoints(places.mount_points)
         self.warnings = Warnings(places.work, places.shown)
         self._progress = asyncio.Event()
         """Set when more of the log was applied."""
@@ -273,7 +269,7 @@ class Executor:
         keys_seen = len(gate.key_notes)
         if self.service.pid is not None:  # between two starts the directory that holds the link is made anew
             self._places.check_link()
-            self._places.check_mount(self.service.pid)
+        self._mount_points.check()
         if not capture.idle:
             await self._processes.still.acquire()
             standstill.callback(self._processes.still.release)
@@ -434,6 +430,7 @@ class Executor:
             copy_tree(image, work)
         except OSError as error:
             raise StorageBroken(f"the image can't be copied to {work}: {error}", "see whether there is room") from error
+        self._mount_points.hold()
         shown = os.fsencode(real(self._places.shown) if self._places.shown else "")
         self._capture = Capture(os.fsencode(work), os.fsencode(image), self._processes.started, shown)
 
@@ -447,6 +444,7 @@ class Executor:
         self._end_capture()
 
     def _end_capture(self) -> None:
+        self._mount_points.release()
         if self._capture is not None:
             self._capture.close()
             self._capture = None

@@ -134,14 +134,6 @@ def real(path: Path) -> Path:
     return Path(os.path.realpath(path))
 
 
-def is_unmounted(pid: int, work: Path, shown: Path) -> bool:
-    """Say whether a process finds the user's own directory at `shown`. A mount ends when what it covers is deleted."""
-    try:
-        return shown.samefile(f"/proc/{pid}/root{shown}") and not shown.samefile(work)
-    except OSError:  # nothing can be written there
-        return False
-
-
 def _finds_other(pid: int, work: Path, shown: Path) -> bool:
     """Say whether a process finds something else than `work` at `shown`."""
     try:

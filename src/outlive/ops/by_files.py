@@ -22,6 +22,7 @@ from outlive.files.strays import LeftFiles
 from outlive.intercept.connection import Respond
 from outlive.ops import compose
 from outlive.ops.hatch import Hatch
+from outlive.ops.mounts import mount_points
 from outlive.ops.progress import Work, work_of
 from outlive.ops.project import own_words, with_port
 from outlive.ordering.embedded import EmbeddedOrdering
@@ -58,7 +59,8 @@ class ByFiles:
         other_path = files.own if config.app.protected else files.shown or files.mounted
         shown = Path(other_path) if other_path else None
         address, link = split_address(config.app.address), Path(files.link) if files.link else None
-        places = Places(Path(files.own), Path(files.work), address, files.gate, shown, bool(files.shown), link)
+        own, work = Path(files.own), Path(files.work)
+        places = Places(own, work, address, files.gate, shown, bool(files.shown), link, mount_points(config))
         me = ReplicaId(config.replica)
         scope = tuple(config.http.key_scope)
         options = FilesOptions(
@@ -70,7 +72,7 @@ class ByFiles:
         self._leaving = Leaving(MeshChannel(mesh, Channel.LEAVING))
         mesh.subscribe(Channel.LEAVING, self._leaving.on_message)
         self._reach = Reach(lambda: copy.mirror.reign, copy.welcome)
-        home, root = Path(files.work).parent, Path(files.project).absolute()
+        home, root = work.parent, Path(files.project).absolute()
         place = files.shown or config.app.place or str(root)
         self._hatch = Hatch(
             data_dir, copy.errands, lambda words: with_port(own_words(words, home, root, place), config.app.address)

@@ -99,11 +99,18 @@ def _files_config(run: RunConfig, layout: Layout, gate: str) -> FilesConfig | No
         project=str(layout.root),
         shown=layout.place if layout.whole else "",
         link=str(Path(layout.place) / link) if layout.project and (link := layout.project.link_to_files) else "",
+        alias=_alias(run, own),
         mounted=run.host.mounted,
         gate=gate,
         protocol=run.protocol,
         own_is_shared=layout.own_is_shared,
     )
+
+
+def _alias(run: RunConfig, own: Path) -> str:
+    """Return the path as the user's shell has it, if that is another."""
+    named = os.path.abspath(os.path.join(os.environ.get("PWD", ""), os.path.expanduser(run.files)))
+    return named if named != str(own) and os.path.realpath(named) == os.path.realpath(own) else ""
 
 
 def files_directory(run: RunConfig) -> Path | None:

@@ -69,8 +69,18 @@ def enter_mounts(config: SidecarConfig) -> None:
         if files is not None:  # the user may have deleted it, and the service would make one that nobody replicates
             os.makedirs(os.path.realpath(files.own), exist_ok=True)
         protect(Path(app.protected))
-        if files is not None:
-            _bind(Path(files.work), Path(files.own))
+    if files is not None:
+        for path in filter(os.path.isdir, mount_points(config)):
+            if not os.path.samefile(path, files.work):
+                _bind(Path(files.work), Path(path))
+
+
+def mount_points(config: SidecarConfig) -> tuple[str, ...]:
+    """Return the user's paths at which `enter_mounts` shows the working copy."""
+    if (files := config.files) is None:
+        return ()
+    first = files.own if config.app.protected else files.shown
+    return () if first in {"", files.work} else (first, *filter(None, [files.alias]))
 
 
 def protect(directory: Path) -> None:
