@@ -174,8 +174,8 @@ class FilesConfig(Struct, frozen=True, forbid_unknown_fields=True):
     """The user's directory: in a command, paths into it lead into the replica's own place."""
     shown: str = ""
     """Where the service runs, and finds `work`, if that is the whole project; else empty."""
-    link: str = ""
-    """The link to `work` in the service's copy of the project."""
+    links: tuple[str, ...] = ()
+    """The links to `work` in the service's copy of the project."""
     alias: str = ""
     """Another path of the user's directory, by a link to the project. It leads to `work` even if the link changes."""
     mounted: str = ""

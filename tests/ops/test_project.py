@@ -294,3 +294,12 @@ def test_the_right_to_execute_and_empty_directories_belong_to_a_version(tmp_path
         (root / name).rmdir()
     after = Project(root, large=False).copy(tmp_path / "copy")
     assert {name for name in before if before[name] != after.get(name)} == {"archive/", "hook"}
+
+
+@pytest.mark.parametrize(("files", "links"), [("var/data", ["real/data"]), ("data", ["data", "real/data"])])
+def test_each_link_to_the_working_copy_is_known(tmp_path: Path, files: str, links: list[str]) -> None:
+    """If the service replaced one that is not, its writes there would be acknowledged and lost."""
+    (tmp_path / "real" / "data").mkdir(parents=True)
+    (tmp_path / "var").symlink_to("real")
+    (tmp_path / "data").symlink_to("real/data")
+    assert Project(tmp_path, large=False, files=tmp_path / files).links_to_work == links

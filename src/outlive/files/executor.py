@@ -67,16 +67,17 @@ class Places(NamedTuple):
     """Where the service finds the working copy, if it has another path for it. Links on that path may change."""
     whole: bool = False
     """`own` is our copy of a whole project."""
-    link: Path | None = None
+    links: tuple[str, ...] = ()
     """By which the service reaches the working copy from its own directory."""
     mount_points: tuple[str, ...] = ()
     """The user's paths at which we mount the working copy for the service."""
 
-    def check_link(self) -> None:
+    def check_links(self) -> None:
         """Raise StorageBroken if the service has put something else there: nothing in that would be replicated."""
-        if self.link and not (os.path.islink(self.link) and os.readlink(self.link).endswith(f"../{self.work.name}")):
-            what = f"the service has replaced {self.link.name}, which was the link to its files"
-            raise StorageBroken(what, "that is undone; give it {files} in its command, which it may replace")
+        for link in self.links:
+            if not (os.path.islink(link) and os.readlink(link).endswith(f"../{self.work.name}")):
+                what = f"the service has replaced {os.path.basename(link)}, which was the link to its files"
+                raise StorageBroken(what, "that is undone; give it {files} in its command, which it may replace")
 
 
 class Me(NamedTuple):
@@ -268,7 +269,7 @@ class Executor:
         changes: list[Change | Unread] = []
         keys_seen = len(gate.key_notes)
         if self.service.pid is not None:  # between two starts the directory that holds the link is made anew
-            self._places.check_link()
+            self._places.check_links()
         self._mount_points.check()
         if not capture.idle:
             await self._processes.still.acquire()
@@ -387,7 +388,7 @@ class Executor:
         while True:
             await self.service.wait_ended()
             log.warning("the service has ended")
-            self._places.check_link()
+            self._places.check_links()
             await self._start_service()
 
     async def _watch_open_files(self, capture: Capture) -> None:

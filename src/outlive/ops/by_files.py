@@ -58,9 +58,8 @@ class ByFiles:
         self._service = compose.service(config, processes)
         other_path = files.own if config.app.protected else files.shown or files.mounted
         shown = Path(other_path) if other_path else None
-        address, link = split_address(config.app.address), Path(files.link) if files.link else None
-        own, work = Path(files.own), Path(files.work)
-        places = Places(own, work, address, files.gate, shown, bool(files.shown), link, mount_points(config))
+        own, work, address = Path(files.own), Path(files.work), split_address(config.app.address)
+        places = Places(own, work, address, files.gate, shown, bool(files.shown), files.links, mount_points(config))
         me = ReplicaId(config.replica)
         scope = tuple(config.http.key_scope)
         options = FilesOptions(

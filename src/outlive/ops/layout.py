@@ -98,7 +98,7 @@ def _files_config(run: RunConfig, layout: Layout, gate: str) -> FilesConfig | No
         work=str(layout.seen / WORK),
         project=str(layout.root),
         shown=layout.place if layout.whole else "",
-        link=str(Path(layout.place) / link) if layout.project and (link := layout.project.link_to_files) else "",
+        links=tuple(f"{layout.place}/{name}" for name in layout.project.links_to_work) if layout.project else (),
         alias=_alias(run, own),
         mounted=run.host.mounted,
         gate=gate,

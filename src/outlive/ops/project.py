@@ -95,6 +95,11 @@ class Project:
         """The name by which a copy leads to the replicated files; empty if they are elsewhere."""
         return next((part.name for part in self._parts if part.source == self._files), "")
 
+    @property
+    def links_to_work(self) -> list[str]:
+        """All names that lead straight to the working copy. Links of the user's may give the files several."""
+        return [part.name for part in self._parts if part.link == _to_work(part.name)]
+
     def copy(self, to: Path) -> dict[str, str]:
         """Copy it to `to`, which is replaced, and return digests of what decides how the service behaves, by name.
 
