@@ -10,6 +10,7 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -243,3 +244,23 @@ def test_a_changed_link_to_the_project_leads_to_the_same_files(clusters: Cluster
     assert eventually(lambda: read(cluster), 30, "the service is back") == before
     assert write(cluster, "two")
     assert not [*(current / "data").iterdir()]
+
+
+def test_no_write_fails_while_the_executor_is_drained(clusters: Clusters, project: Path) -> None:
+    cluster = clusters.start(COMMAND, "--files", "data", project=project)
+    executor, over = cluster.replica(executing(cluster)), threading.Event()
+
+    def write_on(url: str) -> list[int]:
+        with Client(url, 20) as client:
+            return [client.ask("POST", "/", b"note").status for _ in iter(over.is_set, True)]
+
+    with ThreadPoolExecutor(8) as pool, ExitStack() as ending:
+        ending.callback(over.set)
+        writers = [pool.submit(write_on, url) for url in [*{*cluster.urls()} - {executor.client_url}] * 4]
+        eventually(lambda: read(cluster), 10, "they write")
+        assert executor.sidecar_pid is not None
+        os.kill(executor.sidecar_pid, signal.SIGTERM)
+        eventually(lambda: executing(cluster) != executor.name, 20, "another has taken over")
+    statuses = [status for writer in writers for status in writer.result()]
+    assert {*statuses} == {201}
+    assert len(eventually(lambda: read(cluster), 30, "the service is back")) == len(statuses)

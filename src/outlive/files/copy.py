@@ -72,6 +72,8 @@ class FilesCopy:
         """Told when somebody else may have come to execute the service."""
         self.is_isolated: Callable[[], bool] = lambda: False
         """Says whether no majority has answered for long."""
+        self.holds_requests: Callable[[], bool] = lambda: False
+        """Says whether the executor is leaving, so that new requests wait for the next."""
         self.welcome = welcome_of(options.cluster)
         self._ordering = ordering
         refuse_if_outvoted(options.data / OUTVOTED)
@@ -175,7 +177,9 @@ class FilesCopy:
 
     def client_door(self) -> Door | HttpDoor:
         """Return a door for a client."""
-        return HttpDoor(self._bring_anywhere, self._no_room) if self._options.http else Door(self._bring_anywhere)
+        if self._options.http:
+            return HttpDoor(self._bring_anywhere, self._no_room, self.holds_requests)
+        return Door(self._bring_anywhere)
 
     def peer_door(self) -> Door:
         """Return a door for a client that another replica brings: it is not sent on."""
@@ -186,7 +190,7 @@ class FilesCopy:
 
     async def _bring_anywhere(self, client: asyncio.Transport) -> Client | None:
         reign = self.mirror.reign
-        if self.is_isolated():
+        if self.is_isolated() or self.holds_requests():
             return None
         if reign.replica == self._options.me or not reign.gate:
             return await self._bring_here(client)

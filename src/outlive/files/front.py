@@ -31,6 +31,7 @@ class FilesFront:
     """Listens on any number of addresses; `open_door` makes a door for each client, up to `clients_max`."""
 
     def __init__(self, open_door: Callable[[], Door | HttpDoor], clients_max: int = limits.CONNECTIONS_MAX) -> None:
+        self.closed = asyncio.Event()
         self._clients_max = clients_max
         self._warned = False
         self._open_door = open_door
@@ -85,6 +86,7 @@ class FilesFront:
 
     def close(self) -> None:
         """Take no more clients, and cut those who are there."""
+        self.closed.set()
         while self._listeners:
             for listener in self._listeners.popitem()[1]:
                 listener.close()

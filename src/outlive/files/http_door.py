@@ -56,11 +56,15 @@ CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 class HttpDoor(asyncio.Protocol):
     """One client's connection."""
 
-    def __init__(self, connect: Connect, no_room: Callable[[], bool] = lambda: False) -> None:
+    def __init__(
+        self, connect: Connect, no_room: Callable[[], bool] = lambda: False, holds: Callable[[], bool] = lambda: False
+    ) -> None:
         self.on_gone: Callable[[HttpDoor], None] = lambda door: None
         self._connect = connect
         self._no_room = no_room
         """Says whether nothing new can be written: then a request that may change something is refused."""
+        self._holds = holds
+        """Says whether a new request is to wait for the next executor."""
         self._service: Client | None = None
         """This client's connection to whoever executes the service."""
         self.proxy: ClientProxy | None = None
@@ -90,8 +94,8 @@ class HttpDoor(asyncio.Protocol):
         if self._finished:
             return
         moved_before, self._moved_at = self._moved_at, asyncio.get_running_loop().time()
-        rested = self._exchanges.idle and self._moved_at - moved_before > limits.SERVICE_IDLE_SECONDS_MAX
-        if self._service is not None and rested:
+        rested = self._moved_at - moved_before > limits.SERVICE_IDLE_SECONDS_MAX
+        if self._service is not None and self._exchanges.idle and (rested or self._holds()):
             self.lose_service(orderly=True)  # it may be about to close this connection, and would not take the request
         first = self._exchanges.idle  # else some of it is at the service already
         data = self._exchanges.ask(data)

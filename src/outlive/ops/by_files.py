@@ -68,7 +68,8 @@ class ByFiles:
         self._copy = copy = FilesCopy(ordering, mesh, self._service, processes, options)
         copy.on_turn = turned
         self._left = LeftFiles(config.app.place, config.app.template)
-        self._leaving = Leaving(MeshChannel(mesh, Channel.LEAVING))
+        self._leaving = Leaving(MeshChannel(mesh, Channel.LEAVING), lambda: copy.mirror.reign.began)
+        copy.holds_requests = self._leaving.holds_requests
         mesh.subscribe(Channel.LEAVING, self._leaving.on_message)
         self._reach = Reach(lambda: copy.mirror.reign, copy.welcome)
         home, root = work.parent, Path(files.project).absolute()
@@ -124,7 +125,7 @@ class ByFiles:
     async def drain(self) -> None:
         """Let clients get their answers, also those that peers have brought; then have another replica take over."""
         gate = self._copy.executor.gate
-        brought = [] if gate is None else [gate.answered()]
+        brought = [] if gate is None else [self._leaving.quiesce(gate.answered, self._front.closed)]
         await self._leaving.finish(self._front.drain(limits.LAST_ANSWERS_SECONDS_MAX), *brought)
         await self._copy.executor.hand_over()
         await asyncio.sleep(limits.LAST_CHECKPOINT_QUIET_SECONDS)
