@@ -116,6 +116,17 @@ def copy_tree(source: Path, to: Path) -> None:
         raise ChildProcessError(done.stderr.partition("\n")[0])
 
 
+def attributes(path: Path) -> dict[bytes, bytes]:
+    """Return a file's extended attributes in the namespace `user`. The others belong to the machine."""
+    try:
+        names = sorted(name for name in os.listxattr(path, follow_symlinks=False) if name.startswith("user."))
+    except OSError as error:
+        if error.errno != errno.ENOTSUP:
+            raise
+        return {}
+    return {os.fsencode(name.removeprefix("user.")): os.getxattr(path, name) for name in names}
+
+
 def sync_file_system(path: Path) -> None:
     """Make everything durable that is on the same file system. Raises OSError."""
     descriptor = os.open(path, os.O_RDONLY)

@@ -115,3 +115,12 @@ def test_a_path_that_only_the_service_can_name_is_a_stray(tmp_path: Path, monkey
     assert place.strays()[0] == "d" * 60 + "..."
     place.prepare()
     assert place.strays() == []
+
+
+def test_an_extended_attribute_is_a_change(tmp_path: Path, project: Path) -> None:
+    os.setxattr(project / "app.py", "user.colour", b"blue")
+    place = Place(tmp_path / "place", project)
+    place.prepare()
+    assert place.strays() == []
+    os.setxattr(tmp_path / "place" / "app.py", "user.colour", b"red")
+    assert place.strays() == ["app.py"]

@@ -30,9 +30,9 @@ from typing import Any, Literal
 import msgspec
 
 from outlive import limits
-from outlive.durable import walk
+from outlive.durable import attributes, walk
 from outlive.errors import encodable
-from outlive.replica.drivers import DirectoryDriver, attributes
+from outlive.replica.drivers import DirectoryDriver
 from outlive.storage.snapshots import Snapshot
 
 WHOLE = "the state"

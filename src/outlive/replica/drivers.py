@@ -15,7 +15,6 @@ or a directory, of which nothing is known: it has to be replaced by a fresh one.
 from __future__ import annotations
 
 import contextlib
-import errno
 import http.client
 import itertools
 import os
@@ -32,7 +31,7 @@ from typing import IO, Protocol, cast
 
 from outlive import limits
 from outlive.addresses import split_address
-from outlive.durable import below, fsync_path, remove_tree, walk
+from outlive.durable import attributes, below, fsync_path, remove_tree, walk
 from outlive.errors import Misbehaviour
 from outlive.replica.processes import MARK, Processes
 
@@ -368,17 +367,6 @@ def _add(archive: tarfile.TarFile, path: Path, root: Path, names: dict[int, str]
             archive.addfile(info, file)
         if found.st_nlink > 1:
             names[found.st_ino] = info.name
-
-
-def attributes(path: Path) -> dict[bytes, bytes]:
-    """Return a file's extended attributes in the namespace `user`. The others belong to the machine."""
-    try:
-        names = sorted(name for name in os.listxattr(path, follow_symlinks=False) if name.startswith("user."))
-    except OSError as error:
-        if error.errno != errno.ENOTSUP:
-            raise
-        return {}
-    return {os.fsencode(name.removeprefix("user.")): os.getxattr(path, name) for name in names}
 
 
 def _set_attributes(path: Path, member: tarfile.TarInfo) -> None:

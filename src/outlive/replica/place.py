@@ -13,7 +13,7 @@ import stat
 from pathlib import Path
 from typing import NamedTuple
 
-from outlive.durable import copy_tree, remove_tree, sync_file_system, walk
+from outlive.durable import attributes, copy_tree, remove_tree, sync_file_system, walk
 from outlive.errors import StorageBroken
 
 CACHE = re.compile(r"__pycache__|\.(?:pytest|mypy|ruff|import_linter)_cache")
@@ -55,14 +55,14 @@ class Place(NamedTuple):
         return sorted(name for name in before.keys() | now.keys() if before.get(name) != now.get(name))
 
 
-def _files(directory: Path) -> dict[str, tuple[int, ...]]:
-    """Return by name the kind and rights of all that is in there; but for directories, size and time of change too."""
-    found: dict[str, tuple[int, ...]] = {}
+def _files(directory: Path) -> dict[str, tuple[object, ...]]:
+    """Return kind, rights and attributes of all that is in there, by name; of files also size and time of change."""
+    found: dict[str, tuple[object, ...]] = {}
     try:
         for path in walk(directory, _is_cache) if directory.exists() else ():
             status = path.lstat()
             contents = () if stat.S_ISDIR(status.st_mode) else (status.st_size, status.st_mtime_ns)
-            found[str(path.relative_to(directory))] = status.st_mode, *contents
+            found[str(path.relative_to(directory))] = status.st_mode, attributes(path), *contents
     except OSError as error:
         if error.errno != errno.ENAMETOOLONG:
             raise
