@@ -134,3 +134,8 @@ def test_a_copy_at_which_alone_it_breaks_off_may_be_sick(status: int) -> None:
     assert may_be_transient(whole, broken)
     assert is_undone(whole, broken, ())
     assert differing_part(broken, whole, ()) == f"status {status} (broken off), not {status}"
+
+
+def test_the_part_that_differs_between_broken_answers_is_their_status() -> None:
+    outcomes = (broken_off(200), broken_off(201), BAD_UPSTREAM, Outcome(200, b"", b""))
+    assert len({AnswerDigest().parts(outcome)["status"] for outcome in outcomes}) == len(outcomes)

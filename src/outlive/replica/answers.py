@@ -149,7 +149,7 @@ class AnswerDigest:
 
     def parts(self, outcome: Outcome) -> dict[str, bytes]:
         """Return a short hash of each part of an answer that counts, by its name, to find out which one differs."""
-        parts = {"status": b"%d" % outcome.status}
+        parts = {"status": _status_text(self(outcome)).encode()}
         if outcome.status >= 400:
             return parts
         for name, line in self._meant(outcome.head):

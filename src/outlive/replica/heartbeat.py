@@ -188,7 +188,7 @@ class Heartbeat:
     """Asks a service once a second for a sign of life, if one is `due`.
 
     `silent` says that it gave none, `hung` that it gave none for so long that it has to be started anew. `heard_at`
-    tells when it last answered a call, which is as good as a sign.
+    tells when it last answered a command or a read, which is as good as a sign.
 
         the service                  is asked               a missed sign
         has never given one          if due, or it is new   does not count: it may be silent by nature
