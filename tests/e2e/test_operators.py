@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import shutil
 import subprocess
 import sys
@@ -198,3 +199,29 @@ def test_trust_is_refused_where_it_would_do_nothing(tmp_path: Path) -> None:
     run = (sys.executable, "-m", "outlive", "run", "--data-dir", tmp_path, "--state", "contract", "--trust", "log")
     refused = subprocess.run([*run, "--", *ITEMS], capture_output=True, text=True, check=False, timeout=60)
     assert (refused.returncode, "--trust has no effect" in refused.stderr) == (2, True)
+
+
+def test_a_replica_whose_log_the_others_contradict_keeps_its_own_writes(clusters: Clusters, tmp_path: Path) -> None:
+    def run_with(*new: str) -> Cluster:
+        cluster = clusters.start((*ITEMS, "items"), *DIRECTORY)
+        assert {post(cluster, item) for item in new} == {201}
+        cluster.settled()
+        assert cluster.stop() == 0
+        return cluster
+
+    data = run_with("both").data_dir
+    shutil.copytree(data, tmp_path / "backup")
+    run_with("only at r3").data_dir.rename(tmp_path / "first")
+    (tmp_path / "backup").rename(data)
+    directory = run_with("one", "two", "three").directory
+    shutil.rmtree(data / "r3")
+    (tmp_path / "first" / "r3").rename(data / "r3")
+    clusters.started.append(mixed := Cluster((*ITEMS, "items"), directory, *DIRECTORY))
+    eventually(lambda: "most replicas have another log" in mixed.log(), 60, "r3 says why it stays away")
+    status = [sys.executable, "-m", "outlive", "status", "--data-dir", str(data)]
+    eventually(lambda: "r3 keeps ending" in subprocess.getoutput(shlex.join(status)), 30, "the status says so")
+    mixed.process.terminate()
+    mixed.process.wait(30)
+    rescue = ["members", "rescue", "r3", "--majority-is-lost", "--data-dir", str(data)]
+    subprocess.run([sys.executable, "-m", "outlive", *rescue], check=True)
+    assert items(clusters.start((*ITEMS, "items"), *DIRECTORY)) == ["both", "only at r3"]

@@ -45,6 +45,8 @@ class Child:
         self.state: Literal["starting", "running", "restarting", "stopped"] = "starting"
         self.paused = False
         self.restarts = 0
+        self.failures = 0
+        """How often in a row the sidecar has ended with an error, without having been ready."""
         self.exit_code: int | None = None
         self._config = config
         self._display = display
@@ -75,6 +77,7 @@ class Child:
                 self.exit_code = await self._run_once(pipe)
                 if self._stopping.is_set() or self.exit_code in FINAL_CODES or not self._config.exists():
                     break
+                self.failures += self.exit_code > 0
                 if time.monotonic() - started >= limits.BACKOFF_RESET_SECONDS:
                     wait = limits.BACKOFF_SECONDS_MIN
                 self._say(f"sidecar ended ({_end(self.exit_code)}), starts again in {wait:.2g} s")

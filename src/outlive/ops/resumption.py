@@ -4,6 +4,7 @@ Either may be the only one that holds an answered write. So where they differ th
 for all copies: one that started elsewhere would part from the others. The steps, in their order:
 
     when                                             then
+    most replicas contradict the log of one          it will not start, and gets nobody's snapshot
     --trust log                                      the snapshots are put aside, as far as all logs reach back
     there are drills                                 the last snapshot is cross-checked
     --trust snapshot                                 all get it, and the logs are cut there; refused if it is in doubt
@@ -29,9 +30,11 @@ from outlive.ops.version import (
     go_by_log,
     go_by_snapshot,
     leaves_state_out,
+    mark_outvoted,
     newest_snapshot,
     overwritten,
     share_agreed_snapshot,
+    startable,
     where_parted,
 )
 
@@ -68,6 +71,7 @@ class Resumption:
         self._directory.refuse_other_driver(cluster, driver, drops_log=is_deploy or self._trust == "snapshot")
         if not cluster.versions:
             return cluster
+        mark_outvoted(self._directory.stopped(cluster), self._run.ignored_fields)
         if self._trust == "log":
             self._trust_log(cluster, is_deploy=is_deploy)
         result = self._check(cluster, is_deploy=is_deploy) if has_drills else ""
@@ -89,7 +93,7 @@ class Resumption:
     def _check(self, cluster: ClusterInfo, *, is_deploy: bool) -> str:
         """Return the result of the cross-check; empty if there was nothing to check."""
         replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
-        report = check_snapshots(replicas, last, self._run, self._note, drops_log=is_deploy)
+        report = check_snapshots(startable(replicas), last, self._run, self._note, drops_log=is_deploy)
         self.unchecked = unchecked(report)
         if report is not None and report.result == "unlike_log" and self._trust != "snapshot":
             what = f"the last snapshot and the log differ in {report.why} - {self._directory.path}"
@@ -98,7 +102,7 @@ class Resumption:
 
     def _trust_snapshot(self, cluster: ClusterInfo) -> None:
         replicas = self._directory.stopped(cluster)
-        newest = newest_snapshot(replicas)
+        newest = newest_snapshot(startable(replicas))
         if newest is None:
             raise Misuse("--trust snapshot, and there is no snapshot", "leave that flag out")
         if cluster.snapshots_doubted or leaves_state_out(replicas, newest.manifest.version, self._ignored):

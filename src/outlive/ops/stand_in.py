@@ -29,7 +29,6 @@ from outlive.ops.drill import REPORT, SETTINGS, Job
 from outlive.ops.mounts import show_home
 from outlive.ops.rundir import CLUSTER_NAME
 from outlive.ops.version import Stopped
-from outlive.replica import majority
 from outlive.replica.cross_check import cross_check
 from outlive.replica.difference import gravest_differences
 from outlive.replica.drill import WORK, copied_errors, copied_log
@@ -135,11 +134,12 @@ async def _cross_checked(
             return DrillReport("passed")  # no write is left to check it by, as after a deploy
         start = _start_for(end, given, replica.log_start())
         log = replica.entries(start.slot if start else 0)
-        errors = majority.kept_server_errors(replica.directory / majority.DIRECTORY_NAME, noise, end.index)
     except OutliveError as error:
         return DrillReport("unclear", error.what)
     if not log or log[-1].point < end.slot:
         return DrillReport("unclear", "the log here ends before it")
+    ledger = replica.answers(noise)
+    errors = ledger.server_errors(ledger.first, min(end.index, ledger.last)) if ledger else {}
     later = next((one for one in given if log[0].point <= one.slot and one.index < end.index), None)
     return await cross_check(stand_in, start, end, log, errors, later)
 

@@ -44,6 +44,8 @@ from outlive.replica.letters import LACKS_STATE_PAGE
 from outlive.replica.processes import processes_of
 from outlive.strict_toml import dump
 
+FAILURES_NAMED = 3
+"""After so many in a row, the status names a sidecar."""
 NOT_TAKEN = "the replicas go on with the files they have; see `outlive exec`, or add --fresh to begin with yours"
 STOP_LOSES_STATE = (
     "not stopping: the copies may hold state that no snapshot has, and a stop would lose it; read"
@@ -280,6 +282,7 @@ class Supervisor:
             "app_url": f"http://{config.app.address}",
             "sidecar_pid": child.pid,
             "starts": child.restarts + 1,
+            "keeps_failing": child.failures >= FAILURES_NAMED and child.state != "stopped",
             "differed": self._resumption.differed.get(name, ""),
             "unchecked": self._resumption.unchecked,
         }
@@ -360,6 +363,8 @@ class Supervisor:
         try:
             self._told[name] = await asyncio.get_running_loop().run_in_executor(pool, client.ask, url)
             self._heard[name] = child.pid
+            if self._told[name].get("state") == "ready":
+                child.failures = 0
         except OutliveError:
             silent = "draining" if self._stop.is_set() else "silent"
             # `outlive stop` goes by this, and must not lose its guard because the machine is busy.

@@ -27,7 +27,9 @@ from outlive.ordering import Delivered
 from outlive.ordering.history import History
 from outlive.replica import majority, misread
 from outlive.replica.difference import Difference, first_difference
+from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.misread import KeptMisread
+from outlive.replica.other_log import outvoted
 from outlive.replica.place import Place
 from outlive.replica.wrong_mark import HALF_BUILT, mark_stopped
 from outlive.storage import Identity
@@ -124,6 +126,10 @@ class Stopped(NamedTuple):
     def misread(self, version: str, ignored: Sequence[str]) -> KeptMisread:
         """Return what it knows against the snapshots of a version."""
         return KeptMisread(self.directory / misread.FILE_NAME, version, ignored)
+
+    def answers(self, noise: Iterable[str]) -> KeptLedger | None:
+        """Return its record of answers, if it can start with that."""
+        return majority.kept_answers(self.directory / majority.DIRECTORY_NAME, noise)
 
     def entries(self, after: Slot) -> list[Delivered]:
         """Return the log after a slot, with the last votes: the disk hears late that they are chosen.
@@ -299,6 +305,17 @@ def replace_project(project: Path, draft: Path, homes: Iterable[Path]) -> None:
     draft.rename(project)
 
 
+def mark_outvoted(replicas: Sequence[Stopped], noise: Sequence[str]) -> None:
+    """Keep those from starting whose log most others contradict.
+
+    A sidecar finds that out too, but by then it may have taken the others' snapshot, or appended their log to its own.
+    """
+    ledgers = [*filter(None, (replica.answers(noise) for replica in replicas))]
+    for ledger in ledgers:
+        if 2 * sum(map(ledger.contradicts, ledgers)) > len(replicas):
+            outvoted(ledger.outvoted, f"most replicas have another log than this one, up to command {ledger.last}")
+
+
 def newest_snapshot(replicas: Sequence[Stopped]) -> Snapshot | None:
     """Return the newest that any of them can read."""
     snapshots = (replica.snapshot() for replica in replicas)
@@ -316,7 +333,7 @@ def go_by_log(replicas: Sequence[Stopped], version: str | None = None) -> bool:
     All get the snapshot at which the shortest log starts: if a replay goes by something that has changed, one that went
     further back would part from the others. Raises StorageBroken.
     """
-    cuts = {replica: replica.log_start() for replica in _present(replicas)}
+    cuts = {replica: replica.log_start() for replica in startable(replicas)}
     cut = max(cuts.values(), default=0)
     start = _first_sound(sorted(cuts, key=lambda replica: -cuts[replica]), cut) if cut else None
     if (cut and start is None) or not any(replica.snapshots_after(start, version) for replica in cuts):
@@ -335,7 +352,7 @@ def go_by_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -> tuple
     The log leads elsewhere, so a newcomer, or a copy with an older snapshot, would part from the others. Its owner
     comes last: if this is broken off, the next check finds the same there. Raises StorageBroken.
     """
-    present = _present(replicas)
+    present = startable(replicas)
     try:
         source, parted = most_alike(newest_holders(present), ignored)
         base = source.held()[0].manifest.facts.base
@@ -349,8 +366,10 @@ def go_by_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -> tuple
     return source, parted
 
 
-def _present(replicas: Sequence[Stopped]) -> list[Stopped]:
-    return [replica for replica in replicas if (replica.directory / MARKER_NAME).exists()]
+def startable(replicas: Sequence[Stopped]) -> list[Stopped]:
+    """Return those that will start. One with another log stays as it is: it may hold the only trace of some writes."""
+    have_run = (replica for replica in replicas if (replica.directory / MARKER_NAME).exists())
+    return [replica for replica in have_run if not majority.is_outvoted(replica.directory / majority.DIRECTORY_NAME)]
 
 
 def _not_shared(error: OSError) -> StorageBroken:
@@ -380,7 +399,7 @@ def share_agreed_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -
     that only one copy vouches for is not handed on: if that copy has parted, all would, and no drill could tell.
     All have to doubt the same snapshots too, also one that was down when a drill failed.
     """
-    present = _present(replicas)
+    present = startable(replicas)
     try:
         misread.merge([replica.directory / misread.FILE_NAME for replica in present])
         agreed = _agreed_snapshot(replicas, ignored)
@@ -393,7 +412,7 @@ def share_agreed_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -
 
 def _agreed_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -> Snapshot | None:
     """Return the newest snapshot if most replicas have an equal one, as after an end in good order."""
-    if not (holders := newest_holders(replicas)):
+    if not (holders := newest_holders(startable(replicas))):
         return None
     source, parted = most_alike(holders, ignored)
     return source.snapshot() if 2 * (len(holders) - len(parted)) > len(replicas) else None

@@ -215,6 +215,8 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     if differed := "; ".join(f"{row['name']} differs {row['differed']}" for row in rows if row.get("differed")):
         lines.append(f"the copies had parted when this run began: {differed} - {PARTED_HINT}")
     lines += dict.fromkeys(filter(None, (row.get("unchecked") for row in rows)))
+    for name in (row["name"] for row in rows if row.get("keeps_failing")):
+        lines.append(f"{name} keeps ending: `outlive logs {name}` says why")
     failing = dict.fromkeys(filter(None, (row.get("may_be_lost") for row in rows)))
     lines += [f"a write may be lost: {what}" for what in failing]
     lines += [

@@ -30,7 +30,15 @@ import structlog
 
 from outlive.durable import fsync_path, replace_file
 from outlive.errors import StorageBroken
-from outlive.replica.answers import DIGEST_BYTES, FORMAT, Ledger, any_server_error, only_location, without_fields
+from outlive.replica.answers import (
+    DIGEST_BYTES,
+    FORMAT,
+    Ledger,
+    any_server_error,
+    of_other_requests,
+    only_location,
+    without_fields,
+)
 from outlive.replica.other_log import refuse_if_outvoted
 from outlive.storage.page_cache import cache_id
 from outlive.types import Index
@@ -45,7 +53,7 @@ _CHANGE = struct.Struct(">QQI")
 _SETTLED = bytes(36)
 """In place of the id of the page cache: all has reached the disk."""
 _NOT_KNOWN = (1 << 64) - 1
-_OUTDATED, _OUTVOTED = ".outdated", ".outvoted"
+_OUTDATED, OUTVOTED = ".outdated", ".outvoted"
 _REJOIN = "let this replica rejoin as a new member; if most replicas say so, rescue one"
 
 
@@ -75,7 +83,7 @@ class KeptLedger(Ledger):
         self._path = path
         self._outdated = path.with_suffix(_OUTDATED)
         """The file has this name while it can't be written: what it tells holds, but there was more."""
-        self.outvoted = path.with_suffix(_OUTVOTED)
+        self.outvoted = path.with_suffix(OUTVOTED)
         """The marker that says that these are answers to another log than most replicas have."""
         self.kind = kind
         self._cache = cache_id(path.parent).encode()
@@ -107,6 +115,11 @@ class KeptLedger(Ledger):
         """Drop what comes before and at `last`."""
         super().forget(last)
         self._anew = True
+
+    def contradicts(self, other: KeptLedger) -> bool:
+        """Say whether two stopped replicas have agreed on answers to different requests."""
+        first, last = max(self.first, other.first), min(self.agreed_at_start, other.agreed_at_start)
+        return of_other_requests(self.run(first, last), other.run(first, last))
 
     def bound_forgotten(self, until: Index) -> None:
         """Learn how far this copy may have answered without knowing it."""
@@ -268,7 +281,7 @@ def cut_file(path: Path, kind: bytes, chosen: Index, voted: Iterable[bytes], mar
 
     Before that, `mark` is told of the first one that goes and may be a failure.
     """
-    path.with_suffix(_OUTVOTED).unlink(missing_ok=True)
+    path.with_suffix(OUTVOTED).unlink(missing_ok=True)
     try:
         if chosen:
             refuse_if_missing(path)

@@ -40,7 +40,7 @@ from outlive.replica.answers import (
 )
 from outlive.replica.broken_off import broken_off
 from outlive.replica.histories import Histories
-from outlive.replica.kept_ledger import KeptLedger, cut_file, refuse_if_missing
+from outlive.replica.kept_ledger import OUTVOTED, KeptLedger, cut_file, refuse_if_missing
 from outlive.replica.last_call import FILE_NAME as LAST_CALL
 from outlive.replica.last_call import LastCall, SentCommand
 from outlive.replica.letters import Letter, letter, request_line
@@ -517,13 +517,17 @@ def refuse_without_answers(directory: Path) -> None:
     refuse_if_missing(directory / _LEDGER)
 
 
-def kept_server_errors(directory: Path, noise: Iterable[str], last: Index) -> dict[Index, int]:
-    """Return the 5xx statuses up to `last` that a stopped replica has kept."""
+def kept_answers(directory: Path, noise: Iterable[str]) -> KeptLedger | None:
+    """Return the ledger of a stopped replica. None if it can't start with that: its sidecar says why."""
     try:
-        ledger = KeptLedger(directory / _LEDGER, AnswerDigest(noise).kind, first_life=False)
-    except (StorageBroken, OSError):  # its sidecar says so; that must not keep its snapshot from being checked
-        return {}
-    return ledger.server_errors(ledger.first, min(last, ledger.last))
+        return KeptLedger(directory / _LEDGER, AnswerDigest(noise).kind, first_life=False)
+    except (StorageBroken, OSError):
+        return None
+
+
+def is_outvoted(directory: Path) -> bool:
+    """Say whether a stopped replica is known to have another log than most."""
+    return (directory / _LEDGER).with_suffix(OUTVOTED).exists()
 
 
 def forget_lost_answers(chosen: Index, voted: Iterable[bytes], directory: Path, noise: Iterable[str]) -> None:
