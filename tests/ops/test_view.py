@@ -158,7 +158,9 @@ def test_a_copy_that_agrees_only_since_its_restore_is_named() -> None:
 
 
 def test_why_a_service_does_not_come_up_is_said() -> None:
-    assert view.troubles([READY, READY | {"why_not_up": "it ended"}]) == ["r1's service does not come up: it ended"]
+    assert view.troubles([READY, READY | {"why_not_up": "it ended"}]) == [
+        "r1's service does not come up: it ended (`outlive logs r1`)"
+    ]
 
 
 def test_a_message_does_nothing_to_the_terminal() -> None:
@@ -262,3 +264,17 @@ def test_status_repeats_that_the_cross_check_came_to_no_result() -> None:
     assert view.doubts([READY | {"unchecked": why}] * 3) == [why]
     assert "check the data" in why
     assert view.doubts([READY | {"unchecked": unchecked(DrillReport("passed"))}]) == []
+
+
+@pytest.mark.parametrize(
+    ("results", "lines"),
+    [
+        (("none", "off"), [view.NO_DRILL]),
+        (("passed", "passed", "none"), ["the last restore drill passed, up to command 2"]),
+        (("passed", "failed"), []),
+        (("off",), []),
+    ],
+)
+def test_the_last_drill(results: tuple[str, ...], lines: list[str]) -> None:
+    rows = [{"snapshots": {"drill": {"result": one, "compared": at}}} for at, one in enumerate(results, 1)]
+    assert view.last_drill([*rows, DOWN]) == lines

@@ -83,6 +83,7 @@ OUTVOTED_HINT = (
     "it has been restored since; if the others had been restored too, the export may leave state out, so look at"
     " what that request did"
 )
+NO_DRILL = "no restore drill since these replicas started: it takes more writes, for new snapshots"
 NOBODY_RESTORED = "no copy serves: if a new version can't take the old one's state, run the old one again"
 NOBODY_EXECUTES = "the service is not up at any replica: if that lasts, the leader's log says why"
 NO_MAJORITY = (
@@ -145,6 +146,16 @@ def progress(rows: Sequence[Row]) -> list[str]:
     return lines + [f"{row['name']} {row['progress']}" for row in rows if row.get("progress")]
 
 
+def last_drill(rows: Sequence[Row]) -> list[str]:
+    """How far the snapshots have been tried, if there are drills. One that ended badly is among the `troubles`."""
+    drills = [row["snapshots"]["drill"] for row in rows if "drill" in (row.get("snapshots") or {})]
+    results = {drill["result"] for drill in drills} - {"off"}
+    if not results or results - {"none", "passed"}:
+        return []
+    passed = [drill["compared"] for drill in drills if drill["result"] == "passed"]
+    return [f"the last restore drill passed, up to command {max(passed)}" if passed else NO_DRILL]
+
+
 def _obstacle(row: Row, rows: Sequence[Row]) -> str:
     """A command that was answered must not be called undecided: that invites the drop which takes it back."""
     index = row["undecided"]
@@ -186,7 +197,8 @@ def troubles(rows: Sequence[Row]) -> list[str]:
         if "starts" not in row:  # a supervisor knows better who is down
             lines += [f"{row['name']} does not reach {peer} at {at}" for peer, at in row.get("unreached", {}).items()]
     lines += _stopped(rows)
-    lines += [f"{row['name']}'s service does not come up: {row['why_not_up']}" for row in rows if row.get("why_not_up")]
+    for name, why in ((row["name"], row["why_not_up"]) for row in rows if row.get("why_not_up")):
+        lines.append(f"{name}'s service does not come up: {why} (`outlive logs {name}`)")
     if {row["executes"] for row in rows if "executes" in row} == {False}:
         lines.append(NOBODY_EXECUTES)
     if parted := ", ".join(row["name"] for row in rows if row.get("parted")):
