@@ -176,6 +176,8 @@ class FilesConfig(Struct, frozen=True, forbid_unknown_fields=True):
     """Where the service runs, and finds `work`, if that is the whole project; else empty."""
     links: tuple[str, ...] = ()
     """The links to `work` in the service's copy of the project."""
+    link: str = ""
+    """Not used. Earlier builds wrote it, and a rescue reads their file."""
     alias: str = ""
     """Another path of the user's directory, by a link to the project. It leads to `work` even if the link changes."""
     mounted: str = ""

@@ -222,6 +222,9 @@ def test_a_replica_whose_log_the_others_contradict_keeps_its_own_writes(clusters
     eventually(lambda: "r3 keeps ending" in subprocess.getoutput(shlex.join(status)), 30, "the status says so")
     mixed.process.terminate()
     mixed.process.wait(30)
+    clusters.started.append(deploy := Cluster((*ITEMS, "other"), directory, *DIRECTORY))
+    assert deploy.process.wait(30) == 3
+    eventually(lambda: "a deploy would drop it" in deploy.log(), 5, "it says why")
     rescue = ["members", "rescue", "r3", "--majority-is-lost", "--data-dir", str(data)]
     subprocess.run([sys.executable, "-m", "outlive", *rescue], check=True)
     assert items(clusters.start((*ITEMS, "items"), *DIRECTORY)) == ["both", "only at r3"]

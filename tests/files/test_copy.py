@@ -214,7 +214,7 @@ async def test_a_replica_that_a_disk_set_back_has_left_with_another_log_ends_and
     await until(trio.lives[first].running.done)
     with pytest.raises(LogsDiffer, match="most replicas have another log than this one"):
         await trio.stop(first)
-    with pytest.raises(LogsDiffer, match="to start it all the same"):
+    with pytest.raises(LogsDiffer, match="to have that checked again"):
         await trio.start(first)
     await write(trio, "the others go on")
 

@@ -467,7 +467,7 @@ def test_the_last_answer_before_a_crash_shows_another_log_too_and_its_replica_st
     crowd.away = set()
     with pytest.raises(StorageBroken, match="most replicas have another log than this one, up to command 1"):
         crowd.pass_time(1)
-    with pytest.raises(StorageBroken, match=r"another log .* \(delete .*outvoted to start it all the same"):
+    with pytest.raises(StorageBroken, match=r"another log .* \(delete .*outvoted to have that checked again"):
         one.restart()
 
 
@@ -479,7 +479,7 @@ def test_a_replica_ends_if_its_log_lacks_a_request_that_a_peer_says_was_answered
     crowd.pass_time()
     with pytest.raises(LogsDiffer, match="lacks the request that a majority has answered as command 1"):
         three_.give(*answers_to(b"two", 1))
-    with pytest.raises(LogsDiffer, match="to start it all the same"):
+    with pytest.raises(LogsDiffer, match="to have that checked again"):
         three_.restart()
 
 

@@ -14,7 +14,7 @@ from outlive.replica.other_log import outvoted, refuse_if_outvoted
 def test_a_start_is_refused_until_the_marker_is_deleted(tmp_path: Path) -> None:
     marker = tmp_path / "outvoted"
     assert outvoted(marker, "another log").what == "another log"
-    with pytest.raises(LogsDiffer, match=f"another log .delete {marker} to start"):
+    with pytest.raises(LogsDiffer, match=f"another log .delete {marker} to have that checked"):
         refuse_if_outvoted(marker)
     marker.unlink()
     refuse_if_outvoted(marker)

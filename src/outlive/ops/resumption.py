@@ -4,7 +4,7 @@ Either may be the only one that holds an answered write. So where they differ th
 for all copies: one that started elsewhere would part from the others. The steps, in their order:
 
     when                                             then
-    most replicas contradict the log of one          it will not start, and gets nobody's snapshot
+    most replicas contradict the log of one          it will not start, nor get a snapshot; a deploy is refused
     --trust log                                      the snapshots are put aside, as far as all logs reach back
     there are drills                                 the last snapshot is cross-checked
     --trust snapshot                                 all get it, and the logs are cut there; refused if it is in doubt
@@ -71,7 +71,7 @@ class Resumption:
         self._directory.refuse_other_driver(cluster, driver, drops_log=is_deploy or self._trust == "snapshot")
         if not cluster.versions:
             return cluster
-        mark_outvoted(self._directory.stopped(cluster), self._run.ignored_fields)
+        self._spare_outvoted(cluster, is_deploy=is_deploy)
         if self._trust == "log":
             self._trust_log(cluster, is_deploy=is_deploy)
         result = self._check(cluster, is_deploy=is_deploy) if has_drills else ""
@@ -84,6 +84,14 @@ class Resumption:
                 self._follow_check(cluster, result, is_other=is_other)
             self._compare(cluster)
         return cluster
+
+    def _spare_outvoted(self, cluster: ClusterInfo, *, is_deploy: bool) -> None:
+        replicas = self._directory.stopped(cluster)
+        mark_outvoted(replicas, self._run.ignored_fields)
+        for one in (one for one in replicas if is_deploy and one.is_outvoted):
+            what = f"{one.name} has another log than most replicas, and a deploy would drop it - {one.directory}"
+            replace = f"run the last version, and `outlive members replace {one.name}`"
+            raise IdentityRefused(what, f"save the writes that only it has (docs/membership.md); then {replace}")
 
     def _trust_log(self, cluster: ClusterInfo, *, is_deploy: bool) -> None:
         if is_deploy:

@@ -85,6 +85,11 @@ class Stopped(NamedTuple):
         """Of the replica, as in "r1"."""
         return self.directory.parent.name
 
+    @property
+    def is_outvoted(self) -> bool:
+        """Whether it is known to have another log than most."""
+        return majority.is_outvoted(self.directory / majority.DIRECTORY_NAME)
+
     def last_request(self) -> Index:
         """Return the index of the last request in the log. A vote counts: it may have been chosen, and answered."""
         chosen, voted = self._log()
@@ -368,8 +373,7 @@ def go_by_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -> tuple
 
 def startable(replicas: Sequence[Stopped]) -> list[Stopped]:
     """Return those that will start. One with another log stays as it is: it may hold the only trace of some writes."""
-    have_run = (replica for replica in replicas if (replica.directory / MARKER_NAME).exists())
-    return [replica for replica in have_run if not majority.is_outvoted(replica.directory / majority.DIRECTORY_NAME)]
+    return [replica for replica in replicas if (replica.directory / MARKER_NAME).exists() and not replica.is_outvoted]
 
 
 def _not_shared(error: OSError) -> StorageBroken:

@@ -18,7 +18,7 @@ log = structlog.get_logger(room="replica")
 def refuse_if_outvoted(marker: Path) -> None:
     """Raise LogsDiffer if an earlier life of this replica has left the marker."""
     if marker.exists():
-        raise LogsDiffer(f"{marker.read_text()} (delete {marker} to start it all the same)")
+        raise LogsDiffer(f"{marker.read_text()} (delete {marker} to have that checked again)")
 
 
 def outvoted(marker: Path, what: str) -> LogsDiffer:
