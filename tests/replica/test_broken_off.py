@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 from tests.replica.copies import Copy, Mesh, bodies
 from tests.replica.parts import Request, http, until
 
@@ -139,3 +140,28 @@ def test_a_copy_at_which_alone_it_breaks_off_may_be_sick(status: int) -> None:
 def test_the_part_that_differs_between_broken_answers_is_their_status() -> None:
     outcomes = (broken_off(200), broken_off(201), BAD_UPSTREAM, Outcome(200, b"", b""))
     assert len({AnswerDigest().parts(outcome)["status"] for outcome in outcomes}) == len(outcomes)
+
+
+@pytest.mark.parametrize("ends", [False, True])
+async def test_a_retry_is_not_blamed_for_what_its_first_attempt_does_in_a_replay(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch, ends: bool
+) -> None:
+    """Each even command takes a lock, and had got 503. The next one is its retry."""
+
+    async def serve(request: Request, writer: asyncio.StreamWriter) -> None:
+        if all(int(body) % 2 for body in copy.keeper.kept):
+            await copy.keeper.serve(request, writer)
+        elif ends:
+            killing.append(asyncio.create_task(copy.process.kill()))
+
+    killing: list[asyncio.Task[None]] = []
+    await execute(copy, 9, dict.fromkeys((2, 4, 6, 8), http(b"", 503)))
+    monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 0.3)
+    monkeypatch.setattr(limits, "ANSWERED_CALL_FACTOR", 1000)
+    copy.keeper.answer = serve
+    with capture_logs() as logs:
+        await copy.process.kill()
+        await until(lambda: copy.process.restarts > 1 and copy.recovery.ready)
+    assert copy.keeper.kept == [b"1", b"3", b"5", b"7", b"9"]
+    assert "may end because of a command" not in str(logs)
+    assert ends or "command 4 had failed then" in str(logs)

@@ -9,7 +9,7 @@ import time
 
 import pytest
 from tests.replica.alone import Copy
-from tests.replica.parts import Held, Request, TinyService, hang, http, until
+from tests.replica.parts import Held, Request, TinyService, hang, http, raw, until
 from tests.replica.test_upstream import GET, POST, Connect, ask
 
 from outlive import limits
@@ -129,3 +129,10 @@ async def test_the_wait_for_a_service_to_be_quiet_is_no_stall(service: TinyServi
     await asyncio.wait([asked], timeout=0.8)
     assert lane.waiting_seconds < 0.5
     assert isinstance(await asked, CallFailed)
+
+
+async def test_an_answer_that_is_too_large_is_a_sign_of_life(service: TinyService, connect: Connect) -> None:
+    service.answer = raw(b"HTTP/1.1 200 OK\r\nContent-Length: 999999999999\r\n\r\n")
+    one, before = connect(service.address), asyncio.get_running_loop().time()
+    assert isinstance(await ask(one), CallFailed)
+    assert one.heard_at >= before

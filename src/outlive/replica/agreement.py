@@ -10,9 +10,9 @@ leave this replica only when each command that they rest on is agreed, and this 
     a majority any more, or none has for seconds        decides. A late answer may still be agreed
 
 A command that failed with a 5xx at most copies may succeed in a replay. Such a copy is wrong, but it first executes on
-to the end of what is agreed, without telling anybody. That finds all such commands, so that `omissions` needs few
-rebuilds to leave them out. `excuses` has the answers of which only the status counts. The table "A copy that
-differs" in ARCHITECTURE.md has all cases.
+to the end of what is agreed, without telling anybody. This *scan* finds more such commands for `omissions`, which saves
+rebuilds. If the service hangs or ends in it, no command is blamed. `excuses` has the answers of which only the status
+counts. The table "A copy that differs" in ARCHITECTURE.md has all cases.
 
 No second answer can be agreed, for two majorities share a copy, and only one answer of each copy counts. A copy that
 is rebuilt is held to what it told before, as it is to what is agreed. Only after a wrong answer does it answer anew,
@@ -122,7 +122,7 @@ class Agreement:
         """Tells which fields this copy's digests leave out."""
         self._ledger = ledger
         """Agreed digests up to `agreed`, this copy's own after that."""
-        self._scanning: tuple[WrongAnswer, Index] | None = None
+        self.scanning: tuple[WrongAnswer, Index] | None = None
         """While a wrong copy executes on to find more to leave out: its first wrong answer, and where it stops."""
         self._differs_at: Index = 0
         """From this index on the service's answers do not count, and it is to be rebuilt; 0 if they all count."""
@@ -165,7 +165,7 @@ class Agreement:
 
     def restart(self, index: Index) -> None:
         """The service stands at `index`, as a snapshot has it, and executes again what comes after."""
-        self.executed, self._differs_at, self._scanning = index, 0, None
+        self.executed, self._differs_at, self.scanning = index, 0, None
         self.omissions.restart(index)
         if index > self.agreed:
             self._skip(index)  # no snapshot is kept before a majority stands behind it
@@ -572,18 +572,18 @@ class Agreement:
         self._differs_at = difference.at
         self._note_answer(*difference)
         if self.omissions.has_found(difference.at) and self.executed < self.agreed:
-            self._scanning = difference, self.agreed
+            self.scanning = difference, self.agreed
             self.on_wrong_past(difference.at)  # the sidecar may die before the rebuild
         else:
             self.on_wrong_answer(difference)
 
     def _scan_for_more(self, index: Index, digest: bytes) -> None:
         """See what else this copy does that had failed at most copies, so that few rebuilds do for all of it."""
-        if self._scanning is not None:
-            difference, last = self._scanning
+        if self.scanning is not None:
+            difference, last = self.scanning
             self._note_answer(index, digest, self._ledger.get(index))
             if index >= last:
-                self._scanning = None
+                self.scanning = None
                 self.on_wrong_answer(difference)
 
     def _note_answer(self, index: Index, ours: bytes, agreed: bytes) -> None:

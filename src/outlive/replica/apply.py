@@ -146,8 +146,7 @@ class Applier:
         self.majority = majority
         majority.ahead.on_news = majority.rulings.on_news = self.advance
         majority.last_sent = lambda: self.last_sent
-        # Without a command, the call is GET /last-index, which may wait for a write of the last service.
-        lane.patient = lambda: not self._sent or majority.agreement.is_known_to_finish(self.current_index)
+        lane.patient = self._is_patient
         lane.lets_finish = True
         self._depth = depth
         self.running = False
@@ -226,6 +225,14 @@ class Applier:
             else:
                 self._finish(turn, turn.command, OUTCOME_FORGOTTEN, UNKNOWN)
         return self.applied >= index
+
+    def _is_patient(self) -> bool:
+        """Without a command, the call is GET /last-index, which may wait for a write of the last service.
+
+        In a scan the service has a state that no other had, so their answers don't show that the call ends.
+        """
+        agreement = self.majority.agreement
+        return not self._sent or (agreement.is_known_to_finish(self.current_index) and not agreement.scanning)
 
     def start(self) -> None:
         """Apply from here on."""

@@ -15,7 +15,7 @@ Five parts keep count of cycles that come to nothing:
     the service     the pause before its next start; it does not grow after `_blame_request`
 
 Readiness also ends while the copy lags too far behind, so that clients are not made to wait for it; the cluster does
-not wait. A copy that differs is `lagging`, too, while it tries later commands before its rebuild.
+not wait. A copy that differs is `lagging`, too, during the scan before its rebuild (see `agreement`).
 """
 
 from __future__ import annotations
@@ -53,6 +53,7 @@ State = Literal["starting", "replaying", "ready", "lagging", "down"]
 OTHER_START = "a snapshot leads further, or the one that it started from was put aside"
 HANG_HINT = "if that lasts, mend what the service waits for, or give it a timeout and run it with --keep-log"
 HINT_AFTER_503 = "that was with 503, so it is left out if this goes on"
+HINT_IN_A_SCAN = "command %d had failed then, and went otherwise in this replay; nothing is to be done"
 READS_HINT = 'a read may have held the service up: look for "a read got no answer" in the log'
 
 
@@ -466,7 +467,9 @@ class Recovery:
         agreement = self._majority.agreement
         if command is None or index > agreement.agreed or self._applier.in_flight > 1:
             return why
-        if agreement.said_503(index):
+        if agreement.scanning:
+            hint = HINT_IN_A_SCAN % agreement.scanning[0].at
+        elif agreement.said_503(index):
             hint = HINT_AFTER_503
         return f"{why} to {request_line(command.head)}, command {index}, which was answered before: {hint}"
 
@@ -512,7 +515,9 @@ class Recovery:
         For that it has to be alone at the service, which the next replay sees to.
         """
         agreement = self._majority.agreement
-        if first == last and agreement.said_503(first) and alone:
+        if agreement.scanning:
+            self._blame_request()
+        elif first == last and agreement.said_503(first) and alone:
             agreement.omissions.note_no_answer(first)
             self._blame_request()
 
@@ -525,8 +530,11 @@ class Recovery:
         """Tell the inquest if the service ended with no call under way (the index is 0 then), or at an agreed command.
 
         It opens only at the second such end. A command that is not agreed yet becomes a suspect instead.
+        An end during a scan tells nothing: the service was in a state that no living copy had.
         """
-        if self._applier.current_index <= self._majority.agreement.agreed:
+        if self._majority.agreement.scanning:
+            self._blame_request()
+        elif self._applier.current_index <= self._majority.agreement.agreed:
             self._inquest.service_ended()
             self.on_service_failed()
 

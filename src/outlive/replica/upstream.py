@@ -261,7 +261,7 @@ class Upstream:
             self._full[connection] = None
 
     def _answered(self, connection: Connection, waiting: _Waiting, answer: Answer, resets: int) -> None:
-        if not isinstance(answer, CallFailed):
+        if not isinstance(answer, CallFailed) or answer.fate is Fate.MALFORMED:
             self.heard_at = self._loop.time()
         elif answer.fate is Fate.SILENT:
             self.gave_up_at = self._loop.time()
