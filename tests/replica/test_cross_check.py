@@ -77,6 +77,8 @@ class Shop(TinyService):
                 fields = b"Location: /tickets/%d\r\n" % state["last_id"]
             case "GET", "/offer" if state["likes"]:
                 status, said = 404, next(self.clock)
+            case "POST", "/unlike":
+                state["likes"] = 0
             case "POST", _:
                 state["likes"] += 1
             case "GET", "/orders":
@@ -321,3 +323,14 @@ async def test_unanswered_probes_leave_time_for_the_rest_of_the_check(
     assert await checked.report() == DrillReport("passed", "GET /orders; GET /orders/2/like; GET /orders/2")
     assert sum("GET /orders" in request.line for request in shop.got) == 0, "the restarted one got none"
     assert len(checked.process.lives) <= 5
+
+
+@pytest.mark.parametrize(("forgets", "result"), [((), "passed"), (("likes",), "failed")])
+async def test_a_request_that_had_failed_does_not_undo_what_the_export_forgets(
+    tmp_path: Path, forgets: tuple[str, ...], result: str
+) -> None:
+    checked = Checked(tmp_path, [b"/orders/2/like", b"/unlike", b"/orders"])
+    checked.shop.forgets, checked.errors[2] = forgets, 503
+    state = {"last_id": 0, "orders": [], "used": []} | ({} if forgets else {"likes": 1})
+    end = made(checked.store, 2, json.dumps(state, sort_keys=True).encode(), SessionTable().dump())
+    assert (await checked.report(end=end)).result == result

@@ -102,10 +102,10 @@ async def _check(
         if not kinds:  # no write has succeeded, but the service may still refuse its own export
             await stand_in.carry_on(end)
         differing = functools.partial(_differing, stand_in, start, end, log, restarts)
-        straight, probes = await _straight(stand_in, start, end, log, wanted)
+        straight, probes = await _straight(stand_in, start, end, log, living, wanted)
         first = await differing(straight, probes)
         # An answer that tells the time differs too, but not in the same way twice.
-        second = await differing(*await _straight(stand_in, start, end, log, probes)) if first else {}
+        second = await differing(*await _straight(stand_in, start, end, log, living, probes)) if first else {}
         if lost := next((place for answers, place in first.items() if answers in second), None):
             return not_taken_back(lost)
         unlike = await _unlike_log(stand_in, start, end, log, living) if stand_in.between(straight.state, end) else ""
@@ -146,11 +146,26 @@ async def _unlike_log(
 
 
 async def _straight(
-    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered], probes: Sequence[bytes]
+    stand_in: StandIn,
+    start: Snapshot | None,
+    end: Snapshot,
+    log: Sequence[Delivered],
+    living: Mapping[Index, Outcome],
+    probes: Sequence[bytes],
 ) -> tuple[Replay, Sequence[bytes]]:
-    """Return a replay without a restart, and the probes that it answered."""
+    """Return a replay without a restart, and the probes that it answered.
+
+    What had failed and succeeds now is left out, even if no export shows its effect. It may undo what the export
+    forgets, or have its retry refused, and both stand-ins would agree on that.
+    """
+
+    async def replay_without(left_out: frozenset[Index]) -> Replay:
+        nonlocal probes
+        replay, probes = await _weed_out(probes, lambda some: stand_in.carry_on(start, log, end, left_out, probes=some))
+        return replay
+
     try:
-        return await _weed_out(probes, lambda some: stand_in.carry_on(start, log, end, probes=some))
+        return await like_living(replay_without, living, lambda _: True), probes
     except NotRestored as error:
         if start is not None and start.manifest.version != end.manifest.version:
             raise Misbehaviour(f"the snapshot before is another version's, and {error}") from error
@@ -167,7 +182,7 @@ async def _differing(
     probes: Sequence[bytes],
 ) -> dict[object, Difference]:
     """Return the requests that a restart changes, each by both of its answers."""
-    restarted = await stand_in.carry_on(start, log, end, probes=probes, restarts=restarts)
+    restarted = await stand_in.carry_on(start, log, end, straight.left_out, probes=probes, restarts=restarts)
     found: dict[object, Difference] = {}
     for index, place in stand_in.misanswered(restarted, straight.outcomes, log).items():
         found[index, stand_in.digests(straight.outcomes[index], restarted.outcomes[index])] = place

@@ -448,7 +448,7 @@ def _excuse(replay: Replay, living: Mapping[Index, Outcome], start: Index, end: 
 
 
 async def like_living(
-    replay_without: ReplayWithout, living: Mapping[Index, Outcome], differs: Callable[[Snapshot], Difference | None]
+    replay_without: ReplayWithout, living: Mapping[Index, Outcome], differs: Callable[[Snapshot], object]
 ) -> Replay:
     """Return a replay in which no passing failure sets the state apart from the living copy's.
 
