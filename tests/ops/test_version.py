@@ -18,6 +18,7 @@ from outlive.ops.version import (
     replace_project,
     requests_at_stake,
     share_agreed_snapshot,
+    unused,
 )
 from outlive.replica.difference import Difference
 from outlive.replica.misread import FILE_NAME, KeptMisread, Misread
@@ -208,3 +209,9 @@ def test_a_file_keeps_its_time_as_long_as_it_has_the_same_contents(tmp_path: Pat
             os.utime(tmp_path / name, (time, time))
         known = keep_file_times(tmp_path, Version([], files | {"empty/": "empty"}), known)
     assert {file.name: file.stat().st_mtime for file in tmp_path.iterdir()} == {"same": 1, "changed": 2, "new": 2}
+
+
+def test_the_number_of_an_older_directory_is_not_used_again(tmp_path: Path) -> None:
+    for name in ("before-9", "before-10", "before-12.tar"):
+        (tmp_path / name).mkdir()
+    assert unused(tmp_path, "before").name == "before-11"

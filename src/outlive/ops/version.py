@@ -233,8 +233,9 @@ class Stopped(NamedTuple):
 
 
 def unused(directory: Path, stem: str) -> Path:
-    """Return the first of `stem-1`, `stem-2` and so on that is not there."""
-    return next(path for number in itertools.count(1) if not (path := directory / f"{stem}-{number}").exists())
+    """Return the next of `stem-1`, `stem-2` and so on. No gap is filled, for the highest is taken for the latest."""
+    endings = (path.name.removeprefix(f"{stem}-") for path in directory.glob(f"{stem}-*"))
+    return directory / f"{stem}-{max(map(int, filter(str.isdecimal, endings)), default=0) + 1}"
 
 
 def drop_place(home: Path, old_project: Path, *, contract: bool) -> str:
