@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 from tests.ordering.cluster import Cluster, Host, until
+from tests.replica.parts import MemoryOrdering
 
 from outlive import limits
 from outlive.ops.members import Members
@@ -189,3 +190,8 @@ async def test_a_change_that_is_not_answered_in_time_may_have_been_made(
     await three.stop(*(me for me in tuple(three.hosts) if me != leader.me))
     status, document = await Desk(leader).post({"add": {"replica": 4, "address": "127.0.0.1:7"}})
     assert (status, document["code"]) == (504, "change_unknown")
+
+
+def test_the_address_of_this_run_goes_before_the_one_in_the_log() -> None:
+    members = Members(MemoryOrdering(), {"1": "127.0.0.1:7"}).document()["members"]
+    assert members[0]["address"] == "127.0.0.1:7"

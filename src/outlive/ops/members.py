@@ -11,6 +11,7 @@ operators do not undo each other's work (RFC 9110 §13.1.1). A refusal is a 409 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from typing import Annotated, Any
 
 import msgspec
@@ -61,9 +62,10 @@ _wish_decoder = msgspec.json.Decoder(Wish)
 
 
 class Members:
-    """Answers requests for /members from what `ordering` knows."""
+    """Answers requests for /members from what `ordering` knows. Addresses that are `given` go before the log's."""
 
-    def __init__(self, ordering: Ordering) -> None:
+    def __init__(self, ordering: Ordering, given: Mapping[str, str] | None = None) -> None:
+        self._given = given or {}
         self._ordering = ordering
 
     def document(self) -> dict[str, Any]:
@@ -79,7 +81,7 @@ class Members:
                     "name": f"r{member}",
                     "replica": member,
                     "role": "voter" if member in membership.voters else "learner",
-                    "address": addresses.get(member),
+                    "address": self._given.get(str(member), addresses.get(member)),
                     "reached": status.reached.get(member),
                 }
                 for member in membership.members

@@ -107,7 +107,7 @@ class Sidecar:
             self._way = ByFiles(
                 config, config.files, self.ordering, self.mesh, self._turned.set, lambda: bool(quorum.there)
             )
-        self.admin = Admin(self.status, Members(self.ordering), self._way.handle, self._metrics)
+        self.admin = Admin(self.status, Members(self.ordering, config.peers), self._way.handle, self._metrics)
         self._progress = Progress(self._way.work)
         self._shared: str | None = None
         self._queue = shared_queue()
