@@ -84,6 +84,13 @@ async def test_no_place_is_stored_between_the_parts_of_an_update(tmp_path: Path)
     assert (tmp_path / "image" / "note").read_bytes() == b"three"
 
 
+async def test_the_place_before_a_large_update_is_stored_meanwhile(tmp_path: Path) -> None:
+    """While one follows the other, no turn may fall between two, and the log would never be cut."""
+    made = await mirror(tmp_path, *LOG, Part(Name(1, 2), 1, noted(b"four")))
+    await made.store()
+    assert (made.stored.base.slot, made.stored.reign.parts) == (len(LOG), 0)
+
+
 async def test_an_update_that_was_cut_short_is_applied_again(tmp_path: Path) -> None:
     changes: list[Change] = [
         change

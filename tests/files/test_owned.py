@@ -15,6 +15,7 @@ from tests.files.test_image import MINE, tree
 
 from outlive.files.changes import Change, File, Folded, Folder, Gone, Link, Moved, Permit, Rights, Size, Write
 from outlive.files.image import Image
+from outlive.files.owned import copy
 
 
 def test_files_are_written_whatever_their_rights_are(nobody: Rights) -> None:
@@ -85,3 +86,14 @@ def test_links_are_not_followed(change: Change, tmp_path: Path) -> None:
     with contextlib.suppress(OSError):
         image.apply(1, [*links, change])
     assert tree(elsewhere) == before
+
+
+def test_a_copy_keeps_the_holes(tmp_path: Path) -> None:
+    old, new = tmp_path / "old", tmp_path / "new"
+    with old.open("wb") as file:
+        file.truncate(8 << 20)
+        for at in (5000, 3 << 20):
+            os.pwrite(file.fileno(), b"data", at)
+    copy(bytes(old), bytes(new))
+    assert new.read_bytes() == old.read_bytes()
+    assert new.stat().st_blocks * 512 < 1 << 20

@@ -101,6 +101,12 @@ class Mirror:
         """The image holds what was ordered up to here."""
         self.index: Index = self.stored.base.index
         """Of the last entry applied."""
+        self._note_storable()
+
+    def _note_storable(self) -> None:
+        """Remember this place, unless it lies within an update: its earlier parts would be missing after a start."""
+        if not self.reign.parts:
+            self._storable = self.point, self._membership, self.reign, self.log_bytes, self.history
 
     async def run(self) -> None:
         """Apply what is delivered, as long as the log leads on from here; ends by being cancelled."""
@@ -116,11 +122,11 @@ class Mirror:
                 await asyncio.sleep(GATHER_SECONDS)
 
     async def store(self) -> None:
-        """Store the present place, once the disk has all up to it."""
-        if self.reign.parts or self.point == self.stored.base.slot:
-            return  # parts that came before the place would be missing after a start
-        base = self._ordering.base_at(self.point)
-        place = Position(base, self._membership, self.reign, self.log_bytes, self.next_cut, self.history)
+        """Store the last place between two updates, once the disk has all up to it."""
+        point, membership, reign, log_bytes, history = self._storable
+        if point == self.stored.base.slot:
+            return
+        place = Position(self._ordering.base_at(point), membership, reign, log_bytes, self.next_cut, history)
         try:
             await asyncio.to_thread(self._store, place)
         except ImageBroken:
@@ -172,6 +178,7 @@ class Mirror:
         self.reign, self.point = reign, delivered.point
         self.index = delivered.first_index + delivered.batch.size - 1
         self.history = self.history and crc32(delivered.batch.payload, int.from_bytes(self.history)).to_bytes(4)
+        self._note_storable()
         self.on_slot()
         self.on_progress()
         if somebody_came:
@@ -189,7 +196,9 @@ class Mirror:
                         await in_thread(self.image.apply, index, changes)
         except OSError as error:
             # The next start brings it back to the stored place, and applies all again.
-            raise StorageBroken(f"the image can't be changed: {error}", "see whether its disk has room") from error
+            damaged = f"if only this replica says so, delete {self._directory}: it then gets the others' files"
+            hint = damaged if isinstance(error, FileNotFoundError) else "see whether its disk has room"
+            raise StorageBroken(f"the image can't be changed: {error}", hint) from error
 
     def _keep(self, part: Part) -> None:
         """Put a part aside until its update counts."""

@@ -122,8 +122,24 @@ def copy(source: bytes, path: bytes) -> None:
     with opened(source, os.O_RDONLY) as old:
         create(path, rights_of(os.fstat(old)))
         with opened(path, os.O_RDWR) as new:
-            while os.sendfile(new, old, None, _COPY_BYTES):
-                pass
+            os.ftruncate(new, os.fstat(old).st_size)
+            for start, end in _data_ranges(old):
+                at = os.lseek(new, start, os.SEEK_SET)
+                while sent := os.sendfile(new, old, at, min(end - at, _COPY_BYTES)):
+                    at += sent
+
+
+def _data_ranges(file: int) -> Iterator[tuple[int, int]]:
+    """Yield where a file has no holes. Written out, those of a disk image could fill the disks of all replicas."""
+    end = 0
+    try:
+        while True:
+            start = os.lseek(file, end, os.SEEK_DATA)
+            end = os.lseek(file, start, os.SEEK_HOLE)
+            yield start, end
+    except OSError as error:
+        if error.errno != errno.ENXIO:  # there is no more data
+            raise
 
 
 def is_directory(path: bytes) -> bool:
