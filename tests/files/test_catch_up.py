@@ -110,3 +110,18 @@ async def test_a_sync_that_fails_is_not_tried_again(trio: Trio, monkeypatch: pyt
     await until(trio.lives[follower].running.done)
     with pytest.raises(StorageBroken, match="can't be stored"):
         await trio.stop(follower)
+
+
+async def test_the_executor_does_not_pass_its_damage_on(trio: Trio, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "IMAGE_STORE_SECONDS", 0.1)
+    monkeypatch.setattr(catch_up, "WAITING_TURNS_MAX", 1000)
+    (trio.own / "balance").write_text("1000")
+    await trio.start(ONE, TWO)
+    await trio.ask("POST", "one")
+    mirror = trio.lives[trio.executing()].copy.mirror
+    for life in trio.lives.values():
+        await cut_log(life, mirror.index)
+    (mirror.image.files / "balance").write_text("9000")
+    await trio.start(THREE)
+    got = trio.lives[THREE].copy.mirror.image.files / "balance"
+    await until(lambda: got.exists() and got.read_text() == "1000")

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import msgspec
@@ -48,6 +49,8 @@ class CatchUp:
     def __init__(
         self, cluster: str, ordering: Ordering, mirror: Mirror, store: SnapshotStore, transfer: Transfer
     ) -> None:
+        self.check_image: Callable[[], Awaitable[None]]
+        """Has damage mended by the log. It must not wait for a majority, which may take the peer that is behind."""
         self._cluster = cluster
         self._ordering = ordering
         self._mirror = mirror
@@ -108,6 +111,7 @@ class CatchUp:
             # with a copy of it at the peer, the two would outvote the sound one.
             executor_helps = self._mirror.reign.replica in self._transfer.live().keys() - behind
             if not executor_helps or self._turns > WAITING_TURNS_MAX:
+                await self.check_image()
                 await self._pack()
 
     def _cut_log(self) -> None:

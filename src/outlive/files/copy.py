@@ -94,6 +94,7 @@ class FilesCopy:
         mesh.subscribe(Channel.STATE, self.transfer.on_message)
         mesh.subscribe(Channel.ANSWERS, self._first.on_message)
         self._catch_up = CatchUp(options.cluster, ordering, mirror, store, self.transfer)
+        self._catch_up.check_image = self.executor.find_missed
         self._comparison = Comparison(options.me, ordering, mirror, lambda: self.executor.gate is not None)
         self.executor.confirm_image = self._comparison.confirm
         self.histories = self._compare_logs(mesh, options)

@@ -403,12 +403,18 @@ class Executor:
             await self.compare(REST)
 
     async def compare(self, rest: float = 0) -> None:
-        """Compare all that the service has with the image; return once what was missed has counted.
+        """As `find_missed`; return once what it found has counted."""
+        if (gate := self.gate) is not None:
+            await self.find_missed(rest)
+            await asyncio.wait([gate.settled()])
+
+    async def find_missed(self, rest: float = 0) -> None:
+        """Compare all that the service has with the image, if it runs here. The next round ships what differs.
 
         After each file, rest so many times as long as that has taken.
         """
-        gate, capture, loop = self.gate, self._capture, asyncio.get_running_loop()
-        if gate is None or capture is None:
+        capture, loop = self._capture, asyncio.get_running_loop()
+        if self.gate is None or capture is None:
             return
         for path in sorted(await asyncio.to_thread(capture.paths)):
             began = loop.time()
@@ -417,7 +423,6 @@ class Executor:
                     if await in_thread(capture.seems_different, path):  # no look has found it meanwhile
                         capture.suspects.add(path)
             await asyncio.sleep((loop.time() - began) * rest)
-        await asyncio.wait([gate.settled()])
 
     async def _begin_anew(self) -> None:
         """Make the working copy like the image, while nobody writes there."""
