@@ -78,7 +78,7 @@ class Shop(TinyService):
             case "GET", "/offer" if state["likes"]:
                 status, said = 404, next(self.clock)
             case "POST", "/unlike":
-                state["likes"] = 0
+                status, state["likes"] = 200 if state["likes"] else 500, 0
             case "POST", _:
                 state["likes"] += 1
             case "GET", "/orders":
@@ -334,3 +334,11 @@ async def test_a_request_that_had_failed_does_not_undo_what_the_export_forgets(
     state = {"last_id": 0, "orders": [], "used": []} | ({} if forgets else {"likes": 1})
     end = made(checked.store, 2, json.dumps(state, sort_keys=True).encode(), SessionTable().dump())
     assert (await checked.report(end=end)).result == result
+
+
+async def test_many_failed_tries_of_one_write_take_few_replays(tmp_path: Path) -> None:
+    checked = Checked(tmp_path, [b"/orders/2/like", *[b"/unlike"] * 20, b"/orders"])
+    checked.shop.forgets, checked.errors = ("likes",), dict.fromkeys(range(2, 22), 500)
+    end = made(checked.store, 21, b"{}", SessionTable().dump())
+    assert (await checked.report(end=end)).result == "failed"
+    assert len(checked.process.lives) <= 8

@@ -34,6 +34,7 @@ from outlive.replica.stand_in import (
     NotRestored,
     Replay,
     StandIn,
+    failed_commands,
     like_living,
     living_outcomes,
     not_taken_back,
@@ -54,6 +55,8 @@ _FOR_THE_WRITE = re.compile(rb"^(?:content-[\w-]+|if(?:-[\w-]+)?|range|prefer):.
 """With a write's conditions, a probe would get 304 or 412 whatever the service holds."""
 _IN_THE_SNAPSHOT = {"one": " (the snapshot has less)", "other": " (the snapshot has more)", "": ""}
 _AN_ID = re.compile(rb"/[^/]*\d[^/]*")
+Straight = tuple[Replay, Sequence[bytes]]
+"""A replay without a restart, and the probes that it answered."""
 
 
 class Kind(NamedTuple):
@@ -102,10 +105,12 @@ async def _check(
         if not kinds:  # no write has succeeded, but the service may still refuse its own export
             await stand_in.carry_on(end)
         differing = functools.partial(_differing, stand_in, start, end, log, restarts)
-        straight, probes = await _straight(stand_in, start, end, log, living, wanted)
+        replay = functools.partial(_straight, stand_in, start, end, log)
+        failed = frozenset(index for index in failed_commands(living) if start is None or index > start.index)
+        straight, probes = await _without_failures(replay, failed, wanted)
         first = await differing(straight, probes)
         # An answer that tells the time differs too, but not in the same way twice.
-        second = await differing(*await _straight(stand_in, start, end, log, living, probes)) if first else {}
+        second = await differing(*await replay(straight.left_out, probes)) if first else {}
         if lost := next((place for answers, place in first.items() if answers in second), None):
             return not_taken_back(lost)
         unlike = await _unlike_log(stand_in, start, end, log, living) if stand_in.between(straight.state, end) else ""
@@ -145,27 +150,33 @@ async def _unlike_log(
     raise Misbehaviour(f"it differs in {places[0]}, but that may go by the clock")
 
 
+async def _without_failures(
+    replay: Callable[[frozenset[Index], Sequence[bytes]], Awaitable[Straight]],
+    failed: frozenset[Index],
+    probes: Sequence[bytes],
+) -> Straight:
+    """Return a replay in which nothing succeeds that had `failed`, whether or not the export shows its effect.
+
+    It might undo what the export forgets, or have its retry refused, and both stand-ins would agree on that.
+    """
+    straight, probes = await replay(frozenset(), probes)
+    if made_good := failed - failed_commands(straight.outcomes):
+        straight, probes = await replay(made_good, probes)
+    if failed - failed_commands(straight.outcomes):  # without one try the next succeeds, and there may be hundreds
+        return await replay(failed, probes)
+    return straight, probes
+
+
 async def _straight(
     stand_in: StandIn,
     start: Snapshot | None,
     end: Snapshot,
     log: Sequence[Delivered],
-    living: Mapping[Index, Outcome],
+    left_out: frozenset[Index],
     probes: Sequence[bytes],
-) -> tuple[Replay, Sequence[bytes]]:
-    """Return a replay without a restart, and the probes that it answered.
-
-    What had failed and succeeds now is left out, even if no export shows its effect. It may undo what the export
-    forgets, or have its retry refused, and both stand-ins would agree on that.
-    """
-
-    async def replay_without(left_out: frozenset[Index]) -> Replay:
-        nonlocal probes
-        replay, probes = await _weed_out(probes, lambda some: stand_in.carry_on(start, log, end, left_out, probes=some))
-        return replay
-
+) -> Straight:
     try:
-        return await like_living(replay_without, living, lambda _: True), probes
+        return await _weed_out(probes, lambda some: stand_in.carry_on(start, log, end, left_out, probes=some))
     except NotRestored as error:
         if start is not None and start.manifest.version != end.manifest.version:
             raise Misbehaviour(f"the snapshot before is another version's, and {error}") from error
@@ -192,9 +203,7 @@ async def _differing(
     return found
 
 
-async def _weed_out(
-    probes: Sequence[bytes], replay: Callable[[Sequence[bytes]], Awaitable[Replay]]
-) -> tuple[Replay, Sequence[bytes]]:
+async def _weed_out(probes: Sequence[bytes], replay: Callable[[Sequence[bytes]], Awaitable[Replay]]) -> Straight:
     """Take out each probe that gets no answer, and try the rest at a new stand-in; once time is up, drop those too."""
     last = await replay(probes)
     until = time.monotonic() + WEEDING_SECONDS_MAX

@@ -448,7 +448,7 @@ def _excuse(replay: Replay, living: Mapping[Index, Outcome], start: Index, end: 
 
 
 async def like_living(
-    replay_without: ReplayWithout, living: Mapping[Index, Outcome], differs: Callable[[Snapshot], object]
+    replay_without: ReplayWithout, living: Mapping[Index, Outcome], differs: Callable[[Snapshot], Difference | None]
 ) -> Replay:
     """Return a replay in which no passing failure sets the state apart from the living copy's.
 
@@ -488,7 +488,7 @@ async def _wrong_write(
     """
     wrong = misanswered(replay)
     for _ in range(REPLAYS_MAX):  # without one try of a write, the next may succeed
-        executed = (_failed(living) & replay.outcomes.keys()) - _failed(replay.outcomes)
+        executed = (failed_commands(living) & replay.outcomes.keys()) - failed_commands(replay.outcomes)
         if not (wrong and executed):
             return next(iter(wrong.values()), None)
         replay = await replay_without(replay.left_out | executed)
@@ -511,7 +511,7 @@ def _status(outcomes: Mapping[Index, Outcome], index: Index) -> int:
     return 0 if outcome == OUTCOME_FORGOTTEN else 503 if outcome == FAILED_BEFORE else service_status(outcome)
 
 
-def _failed(outcomes: Mapping[Index, Outcome]) -> frozenset[Index]:
+def failed_commands(outcomes: Mapping[Index, Outcome]) -> frozenset[Index]:
     """Return the commands that a copy failed, or left out."""
     return frozenset(index for index in outcomes if _status(outcomes, index) >= 500)
 
@@ -520,7 +520,7 @@ def _worse(outcomes: Mapping[Index, Outcome], living: Mapping[Index, Outcome]) -
     """Return the commands that went worse than at the `living` copy, as far as its answers are known."""
     refused = {index for index, outcome in outcomes.items() if 400 <= outcome.status < 500 or is_broken_off(outcome)}
     refused -= {index for index, outcome in living.items() if outcome.status >= 400}
-    return (_failed(outcomes) - _failed(living)) | refused
+    return (failed_commands(outcomes) - failed_commands(living)) | refused
 
 
 def not_taken_back(lost: Difference, snapshot: str = "a snapshot", *, more: Sequence[Difference] = ()) -> DrillReport:
