@@ -326,3 +326,10 @@ async def test_a_full_queue_holds_no_question_up() -> None:
     with socket.create_server((host, port), backlog=0), socket.create_connection((host, port)):
         async with asyncio.timeout(20):
             assert await lack(host, port, "", must_react=True) == "it takes no new connection"
+
+
+async def test_a_refused_connection_is_a_missed_sign() -> None:
+    """A service can shut its socket down and keep it. Right after a dropped call, it is more likely to be ending."""
+    async with beating(Heartbeat(free_address(), "/ready", lambda: True, never)) as heartbeat:
+        await until(lambda: heartbeat.hung)
+        assert not await heartbeat.is_silent_now()

@@ -165,15 +165,17 @@ async def _answers_at_all(host: str, port: int) -> bool:
         await cut(writer)
 
 
-async def gives_sign(host: str, port: int, path: str) -> bool | None:
+async def gives_sign(host: str, port: int, path: str, *, may_be_ending: bool = False) -> bool | None:
     """Say whether the service reacts at all: to a GET of `path`, whatever it answers, or without one to a hang-up.
 
-    None if it can't be asked. We may be out of descriptors, and the end of a service is told by its process.
+    None if it can't be asked: we are out of descriptors, or it refuses the connection and `may_be_ending`.
     """
     try:
         reader, writer = await _connect(host, port)
     except TimeoutError:  # a hung service lets clients queue until there is no room
         return False
+    except ConnectionRefusedError:
+        return None if may_be_ending else False
     except OSError:
         return None
     try:
@@ -243,7 +245,7 @@ class Heartbeat:
                 if await _answers_at_all(self._host, self._port):
                     return False
         for _ in range(limits.SIGNS_MISSED_SILENT):
-            if await gives_sign(self._host, self._port, self._ready) is not False:
+            if await gives_sign(self._host, self._port, self._ready, may_be_ending=True) is not False:
                 return False
         return True
 

@@ -123,7 +123,7 @@ def _started_at(pid: int) -> float:
 
 
 class Lives:
-    """Processes of which none may end: `ended` is set as soon as one has. The kernel tells; nothing is polled."""
+    """Processes of which none may end: `ended` is set as soon as one has. The kernel tells of an exit."""
 
     def __init__(self) -> None:
         self.ended = asyncio.Event()
