@@ -15,6 +15,7 @@ from tests.replica.parts import Process, Request, TinyService, batch_of, command
 from tests.storage.made import CLUSTER, made
 
 from outlive import limits
+from outlive.ops.cross_check import unchecked
 from outlive.ordering import Delivered
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.cross_check import Kind, cross_check, kinds_of_writes, probes_for, restarts_for
@@ -77,6 +78,8 @@ class Shop(TinyService):
                 fields = b"Location: /tickets/%d\r\n" % state["last_id"]
             case "GET", "/offer" if state["likes"]:
                 status, said = 404, next(self.clock)
+            case "POST", "/refused":
+                status = 404
             case "POST", "/unlike":
                 status, state["likes"] = 200 if state["likes"] else 500, 0
             case "POST", _:
@@ -342,3 +345,25 @@ async def test_many_failed_tries_of_one_write_take_few_replays(tmp_path: Path) -
     end = made(checked.store, 21, b"{}", SessionTable().dump())
     assert (await checked.report(end=end)).result == "failed"
     assert len(checked.process.lives) <= 8
+
+
+async def test_a_failure_that_had_done_its_work_stays_in_the_check(tmp_path: Path) -> None:
+    checked, sessions = Checked(tmp_path, [b"/like", b"/unlike", b"/orders/2/like", b"/orders"]), SessionTable()
+    checked.errors[1] = 500
+    sessions.store(2, command(2), Outcome(200, b"", b"null"))
+    end = made(checked.store, 3, b'{"last_id": 0, "likes": 1, "orders": [], "used": []}', sessions.dump())
+    assert await checked.report(end=end) == DrillReport("passed", "POST /like")
+
+
+@pytest.mark.parametrize(("path", "status"), [("/unlike", 200), ("/like", 429)])
+async def test_a_write_that_goes_otherwise_at_both_stand_ins_is_named(tmp_path: Path, path: str, status: int) -> None:
+    checked, sessions = Checked(tmp_path, [path.encode(), b"/orders"]), SessionTable()
+    checked.shop.forgets = ("likes",)
+    sessions.store(1, command(1), Outcome(status, b"", b"null"))
+    end = made(checked.store, 1, b'{"last_id": 0, "orders": [], "used": []}', sessions.dump())
+    assert f"to POST {path} - " in unchecked(await checked.report(end=end))
+
+
+async def test_the_paths_above_a_write_keep_its_last_slash(tmp_path: Path) -> None:
+    kinds = kinds_of_writes(Checked(tmp_path, [b"/items/1/tag/"]).log, 1, {})
+    assert [head.split()[1] for head in probes_for(kinds)] == [b"/items/1/tag/", b"/items/1/", b"/items/"]

@@ -72,13 +72,14 @@ def check_snapshots(
         raise IdentityRefused(f"{what} - {replica.directory / JOB}.log", CRASHED_HINT)
     elif warning := unchecked(report):
         note(f"warning: {warning}")
-    elif report.why:
-        note(f"warning: the check got no answer to {report.why} - what only those paths show was not compared")
     return report
 
 
 def unchecked(report: DrillReport | None) -> str:
-    """Say what is at stake if the check came to no result; nothing if it came to one."""
+    """Say what is at stake if the check came to no result; nothing if it came to a whole one."""
+    if report is not None and report.result == "passed" and report.why:
+        what = f"the check of the last snapshot got no answer, or another one than the copies, to {report.why}"
+        return f"{what} - if the export forgets what only those requests store or show, that is lost"
     if report is None or report.difference is not None or report.result in ("passed", "unlike_log"):
         return ""
     return (

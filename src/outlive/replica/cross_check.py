@@ -27,6 +27,8 @@ from typing import NamedTuple
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered
 from outlive.replica.answers import is_lasting_refusal
+from outlive.replica.apply import OUTCOME_FORGOTTEN
+from outlive.replica.broken_off import service_status
 from outlive.replica.difference import CLOCK, Difference, summary
 from outlive.replica.samples import UNANSWERED, place_of
 from outlive.replica.stand_in import (
@@ -34,6 +36,7 @@ from outlive.replica.stand_in import (
     NotRestored,
     Replay,
     StandIn,
+    commands_of,
     failed_commands,
     like_living,
     living_outcomes,
@@ -106,8 +109,8 @@ async def _check(
             await stand_in.carry_on(end)
         differing = functools.partial(_differing, stand_in, start, end, log, restarts)
         replay = functools.partial(_straight, stand_in, start, end, log)
-        failed = frozenset(index for index in failed_commands(living) if start is None or index > start.index)
-        straight, probes = await _without_failures(replay, failed, wanted)
+        replayed = {index: outcome for index, outcome in living.items() if start is None or index > start.index}
+        straight, probes = await _without_failures(replay, replayed, wanted)
         first = await differing(straight, probes)
         # An answer that tells the time differs too, but not in the same way twice.
         second = await differing(*await replay(straight.left_out, probes)) if first else {}
@@ -121,8 +124,11 @@ async def _check(
         return DrillReport("not_restored", str(error))
     except (OutliveError, OSError) as error:
         return DrillReport("unclear", str(error))
-    unanswered = summary([place_of(head, "") for head in wanted if head not in probes], str)
-    return DrillReport("unlike_log", unlike) if unlike else DrillReport("passed", unanswered)
+    otherwise = _went_otherwise(straight, replayed)
+    heads = [command.head for index, command in commands_of(log) if index in otherwise]
+    heads += [head for head in wanted if head not in probes]
+    untried = summary([place_of(head, "") for head in heads], str)
+    return DrillReport("unlike_log", unlike) if unlike else DrillReport("passed", untried)
 
 
 async def _unlike_log(
@@ -152,19 +158,31 @@ async def _unlike_log(
 
 async def _without_failures(
     replay: Callable[[frozenset[Index], Sequence[bytes]], Awaitable[Straight]],
-    failed: frozenset[Index],
+    living: Mapping[Index, Outcome],
     probes: Sequence[bytes],
 ) -> Straight:
-    """Return a replay in which nothing succeeds that had `failed`, whether or not the export shows its effect.
+    """Return a replay in which nothing succeeds that had failed at the `living` copies, even if no export shows it.
 
     It might undo what the export forgets, or have its retry refused, and both stand-ins would agree on that.
+    But if it had done its work before it failed, later writes need that. Then the replay with it is the better one.
     """
-    straight, probes = await replay(frozenset(), probes)
+    failed = failed_commands(living)
+    straight, probes = plain = await replay(frozenset(), probes)
     if made_good := failed - failed_commands(straight.outcomes):
         straight, probes = await replay(made_good, probes)
     if failed - failed_commands(straight.outcomes):  # without one try the next succeeds, and there may be hundreds
-        return await replay(failed, probes)
-    return straight, probes
+        straight, probes = await replay(failed, probes)
+    return min((straight, probes), plain, key=lambda one: len(_went_otherwise(one[0], living) - failed))
+
+
+def _went_otherwise(replay: Replay, living: Mapping[Index, Outcome]) -> set[Index]:
+    """Return the writes that succeeded only at the `living` copies, or only here: a login may have expired.
+
+    The export was not tried with what those had stored, or with what they have now undone.
+    """
+    failed_here = {index for index, outcome in replay.outcomes.items() if service_status(outcome) >= 400}
+    known = {index: outcome for index, outcome in living.items() if outcome != OUTCOME_FORGOTTEN}
+    return {index for index, outcome in known.items() if (service_status(outcome) >= 400) != (index in failed_here)}
 
 
 async def _straight(
@@ -260,8 +278,12 @@ def _path(command: Command) -> bytes:
 
 
 def _with_parents(path: bytes) -> Iterator[bytes]:
-    """Yield `/items/3/like`, `/items/3` and `/items`. The root is left out: it often tells of the process."""
+    """Yield `/items/3/like`, `/items/3` and `/items`. The root is left out: it often tells of the process.
+
+    A slash at the end stays, for Django and Flask would only redirect.
+    """
     yield path
+    slash, path = b"/" * path.endswith(b"/"), path.rstrip(b"/")
     for _ in range(PARENTS_MAX):
         if path := path.rpartition(b"/")[0]:
-            yield path
+            yield path + slash

@@ -23,7 +23,7 @@ import itertools
 import os
 import re
 import shlex
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Literal, NamedTuple
 
@@ -51,7 +51,7 @@ from outlive.replica.starter import Starter
 from outlive.replica.upstream import Upstream
 from outlive.storage.manifest import Facts
 from outlive.storage.snapshots import Snapshot, SnapshotStore
-from outlive.types import NO_BASE, Base, Batch, Index, Membership, Outcome, ReplicaId, Slot
+from outlive.types import NO_BASE, Base, Batch, Command, Index, Membership, Outcome, ReplicaId, Slot
 from outlive.wire import decode_batch
 
 ALONE = ReplicaId(0)
@@ -210,11 +210,10 @@ class StandIn:
     ) -> dict[Index, Difference]:
         """Return the commands whose answers in the replay show another state than the `living` copy had."""
         found = {}
-        for entry in log:
-            for index, command in enumerate(decode_batch(entry.batch) if entry.batch.size else (), entry.first_index):
-                theirs, ours = living.get(index), replay.outcomes.get(index)
-                if theirs and ours and self._contradicts(ours, theirs):
-                    found[index] = Difference(request_line(command.head), ANSWER, MISSING_STATE)
+        for index, command in commands_of(log):
+            theirs, ours = living.get(index), replay.outcomes.get(index)
+            if theirs and ours and self._contradicts(ours, theirs):
+                found[index] = Difference(request_line(command.head), ANSWER, MISSING_STATE)
         return {index: place for index, place in found.items() if not any(map(place.is_within, self._ignored))}
 
     def digests(self, one: Outcome, other: Outcome) -> tuple[bytes, bytes]:
@@ -337,6 +336,12 @@ class StandIn:
                 what = f"gets no further than index {furthest}" if furthest else f"does not come up at {address}"
                 raise Misbehaviour(f"a second copy of the service {what}")
             await asyncio.sleep(limits.TICK_SECONDS)
+
+
+def commands_of(log: Sequence[Delivered]) -> Iterator[tuple[Index, Command]]:
+    """Yield each with its index."""
+    for entry in log:
+        yield from enumerate(decode_batch(entry.batch) if entry.batch.size else (), entry.first_index)
 
 
 def take_state(
