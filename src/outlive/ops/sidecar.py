@@ -242,8 +242,9 @@ def run_process(living: Coroutine[Any, Any, int], loop: str, name: str) -> int:
         if loop == "uvloop":
             living.close()
             raise OutliveError("uvloop is not installed", "pip install 'outlive[fast]'") from None
-        return asyncio.run(living)
-    return uvloop.run(living)
+    else:
+        return uvloop.run(living)
+    return asyncio.run(living)  # within the handler, each traceback would begin with the ImportError
 
 
 def _end(error: Broken) -> NoReturn:
