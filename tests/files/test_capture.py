@@ -8,6 +8,7 @@ import os
 import random
 import shutil
 import socket
+import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
@@ -21,6 +22,7 @@ from tests.files.test_watch import no_more
 from outlive import limits
 from outlive.files import capture
 from outlive.files.changes import Link, Moved, Write
+from outlive.files.contents import DEPTH_MAX
 from outlive.files.sums import sum_whole
 
 
@@ -374,3 +376,24 @@ def test_a_link_stays_absolute_if_no_replica_could_make_the_relative_one(make: M
     (pair.root / link).symlink_to(target := (str(pair.root) + "/x" * 2048)[:4094] + "x")
     pair.look()
     assert os.readlink(pair.image.files / link) == target
+
+
+@pytest.mark.parametrize(
+    "damage", ["", "chmod 604 d/f", "chmod 701 d", "ln -sfn x link", "rm d/f", "rm -r d; touch d", "mkdir -p more/in"]
+)
+def test_the_comparison_of_all_files_mends_the_image(make: Make, damage: str) -> None:
+    """Or a peer that gets a copy of it would help to outvote the sound replica."""
+    pair = make(lambda root: subprocess.check_call(["sh", "-c", "mkdir d; echo 1 >d/f; ln -s d link"], cwd=root))
+    subprocess.check_call(["sh", "-c", damage], cwd=pair.image.files)
+    pair.capture.suspects |= {*filter(pair.capture.seems_different, pair.capture.paths())}
+    assert bool(pair.look()) == bool(damage)
+    assert sum_whole(bytes(pair.image.files)) == sum_whole(bytes(pair.root))
+
+
+def test_a_tree_that_is_too_deep_is_listed_as_far_as_it_is_replicated(make: Make) -> None:
+    pair = make()
+    subprocess.check_call(["mkdir", "-p", "d/" * 1100], cwd=pair.root)
+    try:
+        assert len(pair.capture.paths()) == DEPTH_MAX + 1
+    finally:
+        subprocess.check_call(["rm", "-r", "d"], cwd=pair.root)

@@ -15,7 +15,6 @@ wrong, as inodes are used again, more has to be sent. Of SQLite's databases only
 from __future__ import annotations
 
 import contextlib
-import itertools
 import os
 import re
 import stat
@@ -29,7 +28,7 @@ from outlive.durable import below
 from outlive.files.appends import Appends
 from outlive.files.changes import Change, File, Folder, Gone, Link, Moved, Path, Permit, Rights, Size, Unread, Write
 from outlive.files.compare import differences
-from outlive.files.contents import CHANGED, is_left_out, is_too_long, rights_of
+from outlive.files.contents import CHANGED, is_left_out, is_too_long, paths_below, rights_of
 from outlive.files.open_files import Pids
 from outlive.files.opens import ANY
 from outlive.files.sqlite import LOG, WalFollower, follow, uses_log
@@ -63,6 +62,10 @@ class _Found(NamedTuple):
     def is_like(self, other: _Found | None) -> bool:
         """Say whether nothing differs but the time, which is not replicated."""
         return other is not None and self == other._replace(modified=self.modified)
+
+
+_UNLIKE_ALL = _Found(0, 0, Rights(0, 0, 0), False, 0, 0)
+"""In place of what is known, it has a name sent whole, or as gone. That is right whatever each image has there."""
 
 
 class Capture:
@@ -143,7 +146,9 @@ class Capture:
         self._follow_logs(there)
         self.unreported.open |= {path for path in still_open if self._is(stat.S_IFREG, path)}
         for path in sorted(untold & {change.path for change in changes}):
-            log.error(MISSED, file=os.fsdecode(path), hint="see whether another program writes to it")
+            log.error(
+                MISSED, file=os.fsdecode(path), hint="see whether another program writes to it, or the disk fails"
+            )
         return changes
 
     def read(self, changes: Iterable[Change | Unread]) -> Iterator[Change]:
@@ -158,14 +163,13 @@ class Capture:
 
     def paths(self) -> set[Path]:
         """Return what there is, or has been; may run beside the service, and beside `look`."""
-        found = {
-            os.path.join(parent, name) for parent, *names in os.walk(self._root) for name in itertools.chain(*names)
-        }
-        return {os.path.relpath(path, self._root) for path in found} | {*tuple(self._known)} - {b""}
+        return {*paths_below(self._root), *paths_below(self._image), *tuple(self._known)} - {b""}
 
     def seems_different(self, path: Path) -> bool:
         """Say whether the image has something else there. It may only be about to get it, if the service writes."""
-        found = self._find_one(path)
+        if self._is_damaged(path):
+            return True
+        found = _find_below(self._root, path)
         if self._is_followed(path):  # the image folds a log later than SQLite does, so only a look can tell
             return found is not None and path not in self._logs and found.size < LARGE_BYTES
         if found is None:
@@ -173,11 +177,21 @@ class Capture:
         if not found.is_like(self._known.get(path)):
             return True
         try:
+            if found.kind == stat.S_IFLNK:
+                theirs, ours = (os.readlink(os.path.join(root, path)) for root in (self._image, self._root))
+                return theirs not in (ours, self._target(path))
             return found.kind == stat.S_IFREG and next(self._compare(path, path), None) is not None
         except OSError as error:
             if error.errno not in CHANGED:
                 raise
             return True
+
+    def _is_damaged(self, path: Path) -> bool:
+        """Say whether the image has lost or gained this name, or changed its kind or those rights that `sums` cover."""
+        known, found = self._known.get(path), _find_below(self._image, path)
+        if known is None or found is None:
+            return known != found
+        return found.kind != known.kind or bool((found.rights.mode ^ known.rights.mode) & (stat.S_IRWXG | stat.S_IRWXO))
 
     # --- where to look -----------------------------------------------------------------------------------------------
 
@@ -200,7 +214,8 @@ class Capture:
         modified = self._modified() - changed.keys() - was_mapped - self._mapped
         unreported = was_mapped | self._mapped | modified
         suspects, self.suspects = self.suspects, set()
-        for database in suspects:
+        self._known |= dict.fromkeys(filter(self._is_damaged, suspects), _UNLIKE_ALL)
+        for database in (path.removesuffix(LOG) if path in self._logs else path for path in suspects):
             if follower := self._logs.pop(database + LOG, None):
                 follower.close()
                 unreported |= {database, database + LOG}
@@ -227,31 +242,10 @@ class Capture:
             above = os.path.dirname(path)
             folder = (there if above in paths else self._known).get(above)
             if not path or (folder and folder.kind == stat.S_IFDIR):
-                found = self._find_one(path)
+                found = _find_below(self._root, path)
                 if found is not None:
                     there[path] = found
         return there
-
-    def _find_one(self, path: Path) -> _Found | None:
-        """Return what has a name now, if that is to be kept."""
-        if is_too_long(path):
-            return None
-        try:
-            found = os.lstat(place := os.path.join(self._root, path))
-        except (FileNotFoundError, NotADirectoryError):
-            return None
-        kind = stat.S_IFMT(found.st_mode)
-        is_file = kind == stat.S_IFREG
-        if kind not in _KINDS or (is_file and is_left_out(place)):
-            return None
-        return _Found(
-            found.st_ino,
-            kind,
-            rights_of(found),
-            is_file and found.st_nlink > 1,
-            found.st_size * is_file,
-            found.st_mtime_ns,
-        )
 
     def _other_names(self, changed: Collection[Path], there: dict[Path, _Found]) -> set[Path]:
         """Return what else the files are called that have changed: the kernel tells of a write by one name."""
@@ -378,3 +372,27 @@ class Capture:
             follower = follow(self._root, database)
             if follower is not None:
                 self._logs[log] = follower
+
+
+def _find_below(root: bytes, path: Path) -> _Found | None:
+    """Return what has a name now, if that is to be kept."""
+    if is_too_long(path):
+        return None
+    try:
+        found = os.lstat(place := os.path.join(root, path))
+    except OSError as error:
+        if error.errno not in CHANGED:
+            raise
+        return None
+    kind = stat.S_IFMT(found.st_mode)
+    is_file = kind == stat.S_IFREG
+    if kind not in _KINDS or (is_file and is_left_out(place)):
+        return None
+    return _Found(
+        found.st_ino,
+        kind,
+        rights_of(found),
+        is_file and found.st_nlink > 1,
+        found.st_size * is_file,
+        found.st_mtime_ns,
+    )

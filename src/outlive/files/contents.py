@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import stat
@@ -61,6 +62,21 @@ def _contents_of_file(place: bytes, path: Path) -> Iterator[FileChange]:
         yield from differences(path, descriptor, None)
     finally:
         os.close(descriptor)
+
+
+def paths_below(root: bytes) -> Iterator[Path]:
+    """Yield the names in a directory that may change meanwhile, as deep as any are replicated.
+
+    `os.walk` recurses, and a service can make a tree that is too deep for that.
+    """
+    folders = [b""]
+    while folders:
+        folder = folders.pop()
+        with contextlib.suppress(OSError), os.scandir(os.path.join(root, folder)) as entries:  # gone, or not ours
+            for entry in entries:
+                yield (path := os.path.join(folder, entry.name))
+                if entry.is_dir(follow_symlinks=False) and path.count(b"/") < DEPTH_MAX:
+                    folders.append(path)
 
 
 def is_left_out(file: bytes) -> bool:

@@ -25,7 +25,7 @@ from outlive.durable import copy_tree, empty_directory
 from outlive.errors import Misuse, StorageBroken
 from outlive.files.capture import Capture
 from outlive.files.changes import Change, Gone, Keyed, Unread, is_small
-from outlive.files.contents import contents
+from outlive.files.contents import contents, paths_below
 from outlive.files.entries import NOTHING, Lead, Name, Update, batch_of, entries_for
 from outlive.files.first_image import FirstImage
 from outlive.files.gate import Barrier, Gate
@@ -307,7 +307,7 @@ class Executor:
         The service stands still, so files that go on vanishing are somebody else's doing: wait to see how that ends.
         """
         gone, before = sum(isinstance(change, Gone) for change in changes), math.inf
-        while gone >= MANY_GONE and (now := sum(len(files) for *_, files in os.walk(self._places.work))) < before:
+        while gone >= MANY_GONE and (now := sum(1 for _ in paths_below(bytes(self._places.work)))) < before:
             before = now
             time.sleep(limits.TICK_SECONDS)
         if gone and not self._places.work.is_dir():
