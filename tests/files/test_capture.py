@@ -379,7 +379,17 @@ def test_a_link_stays_absolute_if_no_replica_could_make_the_relative_one(make: M
 
 
 @pytest.mark.parametrize(
-    "damage", ["", "chmod 604 d/f", "chmod 701 d", "ln -sfn x link", "rm d/f", "rm -r d; touch d", "mkdir -p more/in"]
+    "damage",
+    [
+        "",
+        "chmod 604 d/f",
+        "chmod 701 d",
+        "ln -sfn x link",
+        "rm d/f",
+        "rm -r d; touch d",
+        "mkdir -p more/in",
+        "mv d e; ln -s e d",
+    ],
 )
 def test_the_comparison_of_all_files_mends_the_image(make: Make, damage: str) -> None:
     """Or a peer that gets a copy of it would help to outvote the sound replica."""

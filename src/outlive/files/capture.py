@@ -64,8 +64,7 @@ class _Found(NamedTuple):
         return other is not None and self == other._replace(modified=self.modified)
 
 
-_UNLIKE_ALL = _Found(0, 0, Rights(0, 0, 0), False, 0, 0)
-"""In place of what is known, it has a name sent whole, or as gone. That is right whatever each image has there."""
+_NOTHING = _Found(0, 0, Rights(0, 0, 0), False, 0, 0)
 
 
 class Capture:
@@ -214,7 +213,7 @@ class Capture:
         modified = self._modified() - changed.keys() - was_mapped - self._mapped
         unreported = was_mapped | self._mapped | modified
         suspects, self.suspects = self.suspects, set()
-        self._known |= dict.fromkeys(filter(self._is_damaged, suspects), _UNLIKE_ALL)
+        suspects |= self._send_anew({*filter(self._is_damaged, suspects)})
         for database in (path.removesuffix(LOG) if path in self._logs else path for path in suspects):
             if follower := self._logs.pop(database + LOG, None):
                 follower.close()
@@ -224,6 +223,14 @@ class Capture:
             changed.setdefault(path, False)
             self._appends.forget(path)
         return untold
+
+    def _send_anew(self, damaged: set[Path]) -> set[Path]:
+        """Have these names, and all below them, sent whole or as gone: that is right whatever an image has there."""
+        if folders := tuple(path + b"/" for path in damaged if self._is(stat.S_IFDIR, path)):
+            damaged = damaged | {path for path in self._known if path.startswith(folders)}
+        for path in damaged:
+            self._known[path] = self._known.get(path, _NOTHING)._replace(kind=_NOTHING.kind)
+        return damaged
 
     def _modified(self) -> set[Path]:
         """Return the open files whose modification time has moved since they were looked at."""
