@@ -276,5 +276,5 @@ def test_status_repeats_that_the_cross_check_came_to_no_result() -> None:
     ],
 )
 def test_the_last_drill(results: tuple[str, ...], lines: list[str]) -> None:
-    rows = [{"snapshots": {"drill": {"result": one, "compared": at}}} for at, one in enumerate(results, 1)]
+    rows = [READY | {"snapshots": {"drill": {"result": one, "compared": at}}} for at, one in enumerate(results, 1)]
     assert view.last_drill([*rows, DOWN]) == lines

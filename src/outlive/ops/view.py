@@ -83,7 +83,7 @@ OUTVOTED_HINT = (
     "it has been restored since; if the others had been restored too, the export may leave state out, so look at"
     " what that request did"
 )
-NO_DRILL = "no restore drill since these replicas started: it takes more writes, for new snapshots"
+NO_DRILL = "no restore drill has ended since these replicas started: one begins after two new snapshots"
 NOBODY_RESTORED = "no copy serves: if a new version can't take the old one's state, run the old one again"
 NOBODY_EXECUTES = "the service is not up at any replica: if that lasts, the leader's log says why"
 NO_MAJORITY = (
@@ -150,7 +150,7 @@ def last_drill(rows: Sequence[Row]) -> list[str]:
     """How far the snapshots have been tried, if there are drills. One that ended badly is among the `troubles`."""
     drills = [row["snapshots"]["drill"] for row in rows if "drill" in (row.get("snapshots") or {})]
     results = {drill["result"] for drill in drills} - {"off"}
-    if not results or results - {"none", "passed"}:
+    if not results or results - {"none", "passed"} or all(row["state"] != "ready" for row in rows):
         return []
     passed = [drill["compared"] for drill in drills if drill["result"] == "passed"]
     return [f"the last restore drill passed, up to command {max(passed)}" if passed else NO_DRILL]
