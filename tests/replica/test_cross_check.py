@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from tests.replica.parts import Process, Request, TinyService, batch_of, command, hang_up, http
+from tests.replica.parts import Process, Request, TinyService, batch_of, command, hang_up, http, raw
 from tests.storage.made import CLUSTER, made
 
 from outlive import limits
@@ -366,4 +366,21 @@ async def test_a_write_that_goes_otherwise_at_both_stand_ins_is_named(tmp_path: 
 
 async def test_the_paths_above_a_write_keep_its_last_slash(tmp_path: Path) -> None:
     kinds = kinds_of_writes(Checked(tmp_path, [b"/items/1/tag/"]).log, 1, {})
-    assert [head.split()[1] for head in probes_for(kinds)] == [b"/items/1/tag/", b"/items/1/", b"/items/"]
+    assert [head.split()[1] for head in probes_for(kinds)] == [
+        b"/items/1/tag/",
+        b"/items/1/",
+        b"/items/1",
+        b"/items/",
+        b"/items",
+    ]
+
+
+async def test_an_accident_at_one_stand_in_hides_no_loss(tmp_path: Path) -> None:
+    checked, writes = Checked(tmp_path, [b"/orders/2/like", b"/orders"]), itertools.count()
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        fails = request.line.startswith("POST") and not next(writes)
+        await (raw(http(b"", 500)) if fails else checked.shop.serve)(request, writer)
+
+    checked.shop.answer, checked.shop.forgets = answer, ("likes",)
+    assert (await checked.report()).result == "failed"

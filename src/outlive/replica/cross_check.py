@@ -87,138 +87,133 @@ async def cross_check(
     If the check can't tell, a replay from the `later` snapshot may still show that `end` is wrong.
     It can't show that `end` is right: a new member starts further back, and might part.
     """
-    report = await _check(stand_in, start, end, log, errors)
+    try:
+        check = _Check(stand_in, start, end, log, living_outcomes(end, errors))
+    except (OutliveError, OSError) as error:
+        return DrillReport("unclear", str(error))
+    report = await check.report()
     if report.result in {"unclear", "not_restored"} and later is not None:
         rest = [entry for entry in log if entry.point > later.slot]
         with contextlib.suppress(OutliveError, OSError):  # that leaves the first report, which has a reason
-            if unlike := await _unlike_log(stand_in, later, end, rest, living_outcomes(end, errors)):
+            if unlike := await check._replace(start=later, log=rest).unlike_log():
                 return DrillReport("unlike_log", unlike)
     return report
 
 
-async def _check(
-    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered], errors: Mapping[Index, int]
-) -> DrillReport:
-    try:
-        living = living_outcomes(end, errors)
-        kinds = kinds_of_writes(log, end.index, living)
-        wanted = [*(sample.head for sample in end.manifest.samples), *probes_for(kinds)]
-        restarts = [*restarts_for(kinds), end.index]
-        await asyncio.to_thread(stand_in.find_nothing)
+class _Check(NamedTuple):
+    """The replays of one stretch of the log. `living` has what the copies had answered, as far as that is known."""
+
+    stand_in: StandIn
+    start: Snapshot | None
+    end: Snapshot
+    log: Sequence[Delivered]
+    living: Mapping[Index, Outcome]
+
+    async def report(self) -> DrillReport:
+        """Return the verdict, or why there is none."""
+        try:
+            return await self._verdict()
+        except NotRestored as error:
+            with contextlib.suppress(OutliveError, OSError):  # an emptied snapshot may be taken where a full one is not
+                if unlike := await self.unlike_log():
+                    return DrillReport("unlike_log", f"{unlike} (nor could the export be checked: {error})")
+            return DrillReport("not_restored", str(error))
+        except (OutliveError, OSError) as error:
+            return DrillReport("unclear", str(error))
+
+    async def _verdict(self) -> DrillReport:
+        kinds = kinds_of_writes(self.log, self.end.index, self.living)
+        wanted = [*(sample.head for sample in self.end.manifest.samples), *probes_for(kinds)]
+        restarts = [*restarts_for(kinds), self.end.index]
+        await asyncio.to_thread(self.stand_in.find_nothing)
         if not kinds:  # no write has succeeded, but the service may still refuse its own export
-            await stand_in.carry_on(end)
-        differing = functools.partial(_differing, stand_in, start, end, log, restarts)
-        replay = functools.partial(_straight, stand_in, start, end, log)
-        replayed = {index: outcome for index, outcome in living.items() if start is None or index > start.index}
-        straight, probes = await _without_failures(replay, replayed, wanted)
-        first = await differing(straight, probes)
-        # An answer that tells the time differs too, but not in the same way twice.
-        second = await differing(*await replay(straight.left_out, probes)) if first else {}
-        if lost := next((place for answers, place in first.items() if answers in second), None):
-            return not_taken_back(lost)
-        unlike = await _unlike_log(stand_in, start, end, log, living) if stand_in.between(straight.state, end) else ""
-    except NotRestored as error:
-        with contextlib.suppress(OutliveError, OSError):  # an emptied snapshot may be taken where a full one is not
-            if unlike := await _unlike_log(stand_in, start, end, log, living):
-                return DrillReport("unlike_log", f"{unlike} (nor could the export be checked: {error})")
-        return DrillReport("not_restored", str(error))
-    except (OutliveError, OSError) as error:
-        return DrillReport("unclear", str(error))
-    otherwise = _went_otherwise(straight, replayed)
-    heads = [command.head for index, command in commands_of(log) if index in otherwise]
-    heads += [head for head in wanted if head not in probes]
-    untried = summary([place_of(head, "") for head in heads], str)
-    return DrillReport("unlike_log", unlike) if unlike else DrillReport("passed", untried)
+            await self.stand_in.carry_on(self.end)
+        straight, probes = await self._without_failures(wanted)
+        if first := await self._differing(restarts, straight, probes):
+            # An answer that tells the time differs too, but not in the same way twice.
+            second = await self._differing(restarts, *await self._straight(straight.left_out, probes))
+            if lost := next((place for answers, place in first.items() if answers in second), None):
+                return not_taken_back(lost)
+        if self.stand_in.between(straight.state, self.end) and (unlike := await self.unlike_log()):
+            return DrillReport("unlike_log", unlike)
+        untried = [*self._went_otherwise(straight).values(), *(head for head in wanted if head not in probes)]
+        return DrillReport("passed", summary([place_of(head, "") for head in untried], str))
 
+    async def unlike_log(self) -> str:
+        """Say where `end` differs from what the log leads to, if it does. Raises Misbehaviour if no replay can tell.
 
-async def _unlike_log(
-    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered], living: Mapping[Index, Outcome]
-) -> str:
-    """Say where `end` differs from what the log leads to, if it does. Raises Misbehaviour if no replay can tell.
+        A place does not count if it differs between two replays, and none does if a restore puts all right.
+        """
+        stand_in, start, end, log, living = self
+        replay_without = functools.partial(stand_in.carry_on, start, log, end)
+        replay = await like_living(replay_without, living, lambda state: stand_in.between(state, end))
+        places = stand_in.all_between(replay.state, end)
+        if not places:
+            return ""
+        if stand_in.misanswered(replay, living, log):
+            raise Misbehaviour(f"it differs in {places[0]}, but the replay also gave other answers than the copies")
+        again, restored = await replay_without(replay.left_out), await stand_in.carry_on(end)
+        by_chance = {*map(str, stand_in.all_between(replay.state, again.state))}
+        lasting = stand_in.all_between(replay.state, restored.state)
+        places = [place for place in places if str(place) not in by_chance]
+        if not places or {*map(str, lasting)} <= by_chance:
+            return ""
+        if certain := [place for place in places if place.only_in or place.is_in_bytes or place.cause != CLOCK]:
+            return summary(certain, lambda place: f"{place}{_IN_THE_SNAPSHOT[place.only_in]}")
+        raise Misbehaviour(f"it differs in {places[0]}, but that may go by the clock")
 
-    A place does not count if it differs between two replays, and none does if a restore puts all right.
-    """
-    replay_without = functools.partial(stand_in.carry_on, start, log, end)
-    replay = await like_living(replay_without, living, lambda state: stand_in.between(state, end))
-    places = stand_in.all_between(replay.state, end)
-    if not places:
-        return ""
-    if stand_in.misanswered(replay, living, log):
-        raise Misbehaviour(f"it differs in {places[0]}, but the replay also gave other answers than the copies")
-    again, restored = await replay_without(replay.left_out), await stand_in.carry_on(end)
-    by_chance = {*map(str, stand_in.all_between(replay.state, again.state))}
-    lasting = stand_in.all_between(replay.state, restored.state)
-    places = [place for place in places if str(place) not in by_chance]
-    if not places or {*map(str, lasting)} <= by_chance:
-        return ""
-    if certain := [place for place in places if place.only_in or place.is_in_bytes or place.cause != CLOCK]:
-        return summary(certain, lambda place: f"{place}{_IN_THE_SNAPSHOT[place.only_in]}")
-    raise Misbehaviour(f"it differs in {places[0]}, but that may go by the clock")
+    async def _without_failures(self, probes: Sequence[bytes]) -> Straight:
+        """Return a replay in which nothing succeeds that had failed, even if no export shows its effect.
 
+        It might undo what the export forgets, or have its retry refused, and both stand-ins would agree on that.
+        But if it had done its work before it failed, later writes need that. Then the replay with it is the better one.
+        """
+        failed = frozenset(at for at in failed_commands(self.living) if self.start is None or at > self.start.index)
+        unavailable = frozenset(at for at in failed if self.living[at].status == 503)  # those have done no work
+        straight, probes = plain = await self._straight(unavailable, probes)
+        if made_good := failed - failed_commands(straight.outcomes):
+            straight, probes = await self._straight(unavailable | made_good, probes)
+        if failed - failed_commands(straight.outcomes):  # without one try the next succeeds, and there may be hundreds
+            straight, probes = await self._straight(failed, probes)
+        return min((straight, probes), plain, key=lambda one: len(self._went_otherwise(one[0]).keys() - failed))
 
-async def _without_failures(
-    replay: Callable[[frozenset[Index], Sequence[bytes]], Awaitable[Straight]],
-    living: Mapping[Index, Outcome],
-    probes: Sequence[bytes],
-) -> Straight:
-    """Return a replay in which nothing succeeds that had failed at the `living` copies, even if no export shows it.
+    def _went_otherwise(self, replay: Replay) -> dict[Index, bytes]:
+        """Return the heads of writes that succeeded only at the living copies, or only here: a login may have expired.
 
-    It might undo what the export forgets, or have its retry refused, and both stand-ins would agree on that.
-    But if it had done its work before it failed, later writes need that. Then the replay with it is the better one.
-    """
-    failed = failed_commands(living)
-    straight, probes = plain = await replay(frozenset(), probes)
-    if made_good := failed - failed_commands(straight.outcomes):
-        straight, probes = await replay(made_good, probes)
-    if failed - failed_commands(straight.outcomes):  # without one try the next succeeds, and there may be hundreds
-        straight, probes = await replay(failed, probes)
-    return min((straight, probes), plain, key=lambda one: len(_went_otherwise(one[0], living) - failed))
+        The export was not tried with what those had stored, or with what they have now undone.
+        """
+        failed_here = {at for at, outcome in replay.outcomes.items() if service_status(outcome) >= 400}
+        known = {at: outcome for at, outcome in self.living.items() if outcome != OUTCOME_FORGOTTEN}
+        otherwise = {at for at, outcome in known.items() if (service_status(outcome) >= 400) != (at in failed_here)}
+        return {at: command.head for at, command in commands_of(self.log) if at in otherwise}
 
+    async def _straight(self, left_out: frozenset[Index], probes: Sequence[bytes]) -> Straight:
+        """Return a replay without a restart. A 5xx that the living copies did not give is believed the second time."""
+        replay = functools.partial(self.stand_in.carry_on, self.start, self.log, self.end, left_out)
+        try:
+            for _ in range(2):
+                straight, probes = await _weed_out(probes, lambda some: replay(probes=some))
+                if failed_commands(straight.outcomes) <= failed_commands(self.living):
+                    break
+        except NotRestored as error:
+            if self.start is not None and self.start.manifest.version != self.end.manifest.version:
+                raise Misbehaviour(f"the snapshot before is another version's, and {error}") from error
+            raise
+        return straight, probes
 
-def _went_otherwise(replay: Replay, living: Mapping[Index, Outcome]) -> set[Index]:
-    """Return the writes that succeeded only at the `living` copies, or only here: a login may have expired.
-
-    The export was not tried with what those had stored, or with what they have now undone.
-    """
-    failed_here = {index for index, outcome in replay.outcomes.items() if service_status(outcome) >= 400}
-    known = {index: outcome for index, outcome in living.items() if outcome != OUTCOME_FORGOTTEN}
-    return {index for index, outcome in known.items() if (service_status(outcome) >= 400) != (index in failed_here)}
-
-
-async def _straight(
-    stand_in: StandIn,
-    start: Snapshot | None,
-    end: Snapshot,
-    log: Sequence[Delivered],
-    left_out: frozenset[Index],
-    probes: Sequence[bytes],
-) -> Straight:
-    try:
-        return await _weed_out(probes, lambda some: stand_in.carry_on(start, log, end, left_out, probes=some))
-    except NotRestored as error:
-        if start is not None and start.manifest.version != end.manifest.version:
-            raise Misbehaviour(f"the snapshot before is another version's, and {error}") from error
-        raise
-
-
-async def _differing(
-    stand_in: StandIn,
-    start: Snapshot | None,
-    end: Snapshot,
-    log: Sequence[Delivered],
-    restarts: Sequence[Index],
-    straight: Replay,
-    probes: Sequence[bytes],
-) -> dict[object, Difference]:
-    """Return the requests that a restart changes, each by both of its answers."""
-    restarted = await stand_in.carry_on(start, log, end, straight.left_out, probes=probes, restarts=restarts)
-    found: dict[object, Difference] = {}
-    for index, place in stand_in.misanswered(restarted, straight.outcomes, log).items():
-        found[index, stand_in.digests(straight.outcomes[index], restarted.outcomes[index])] = place
-    for head, expected, got in zip(probes, straight.probed, restarted.probed, strict=False):
-        if expected and got and expected != got:
-            found[head, expected, got] = place_of(head)
-    return found
+    async def _differing(
+        self, restarts: Sequence[Index], straight: Replay, probes: Sequence[bytes]
+    ) -> dict[object, Difference]:
+        """Return the requests that a restart changes, each by both of its answers."""
+        stand_in, start, end, log, _ = self
+        restarted = await stand_in.carry_on(start, log, end, straight.left_out, probes=probes, restarts=restarts)
+        found: dict[object, Difference] = {}
+        for index, place in stand_in.misanswered(restarted, straight.outcomes, log).items():
+            found[index, stand_in.digests(straight.outcomes[index], restarted.outcomes[index])] = place
+        for head, expected, got in zip(probes, straight.probed, restarted.probed, strict=False):
+            if expected and got and expected != got:
+                found[head, expected, got] = place_of(head)
+        return found
 
 
 async def _weed_out(probes: Sequence[bytes], replay: Callable[[Sequence[bytes]], Awaitable[Replay]]) -> Straight:
@@ -280,10 +275,10 @@ def _path(command: Command) -> bytes:
 def _with_parents(path: bytes) -> Iterator[bytes]:
     """Yield `/items/3/like`, `/items/3` and `/items`. The root is left out: it often tells of the process.
 
-    A slash at the end stays, for Django and Flask would only redirect.
+    If the path ends in a slash, each comes with and without one: Django and Flask redirect or refuse the wrong form.
     """
     yield path
     slash, path = b"/" * path.endswith(b"/"), path.rstrip(b"/")
     for _ in range(PARENTS_MAX):
         if path := path.rpartition(b"/")[0]:
-            yield path + slash
+            yield from (path + slash, path)
