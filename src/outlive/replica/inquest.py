@@ -22,6 +22,7 @@ A command under inquest is no suspect (see `rulings`). Nothing here sets it asid
 from __future__ import annotations
 
 import asyncio
+import enum
 from collections import deque
 from collections.abc import Callable
 
@@ -53,6 +54,17 @@ DUMMIES = (b"OPTIONS *", b"GET /outlive-inquest")
 after it is only believed after the second too. Both are well-formed, or a server that counts its requests would not."""
 
 
+class Phase(enum.Enum):
+    """The rows of the table above."""
+
+    CLOSED = enum.auto()
+    NOTED = enum.auto()
+    REPEATED = enum.auto()
+    HALVED = enum.auto()
+    DUMMY = enum.auto()
+    TESTED = enum.auto()
+
+
 class Inquest:
     """Looks into the ends of one copy's service, over all its lives. `pool` leads there, too."""
 
@@ -68,10 +80,7 @@ class Inquest:
         self._cleared = self._last = 0
         """The commands after `_cleared`, up to `_last`, are under inquest."""
         self._ends = 0
-        """How many lives in a row have ended soon after those: 1 is noted, 2 repeated, more is halved.
-
-        Once one command is left, the service gets a dummy, and then that command is tested.
-        """
+        """How many lives in a row have ended soon after those."""
         self._dummy_at: Index = 0
         """The command in whose place the service has outlived a dummy."""
         self._dummy = 0
@@ -89,17 +98,21 @@ class Inquest:
     @property
     def open(self) -> bool:
         """Whether the service has to outlive a rest before it may serve."""
-        return self._ends > 1
+        return self._phase not in (Phase.CLOSED, Phase.NOTED)
 
     @property
     def is_searching(self) -> bool:
         """Whether some command may be to blame, and none is named yet."""
-        return self._is_narrowing and self._rulings.fatal is None
+        return self._phase in (Phase.HALVED, Phase.DUMMY, Phase.TESTED) and self._rulings.fatal is None
 
     @property
-    def _is_narrowing(self) -> bool:
-        """Whether it has ended in a rest, too: the commands are halved, and the last one is tested."""
-        return self._ends > 2
+    def _phase(self) -> Phase:
+        if self._ends <= 2:
+            return (Phase.CLOSED, Phase.NOTED, Phase.REPEATED)[self._ends]
+        if self._last - self._cleared > 1:
+            return Phase.HALVED
+        needs_dummy = self._dummy_at != self._last and not self._applier.majority.agreement.in_contract_state
+        return Phase.DUMMY if needs_dummy else Phase.TESTED
 
     def begin(self) -> None:
         """Another service is there, and the applier about to start."""
@@ -120,7 +133,7 @@ class Inquest:
         since = self._cleared if self.open else self._answered[0]
         cleared, last = max(self._cleared, since), min(self._last, sent)
         if cleared < last:
-            if self._last - self._cleared == 1 and self._is_narrowing:
+            if self._phase in (Phase.DUMMY, Phase.TESTED):
                 self._deaths = min(self._deaths + 1, limits.DEATHS_MAX)
                 self._lasted = self._loop.time() - self._tested_at
             self._cleared, self._last, self._ends = cleared, last, self._ends + 1
@@ -142,12 +155,12 @@ class Inquest:
         if self._cleared >= self._last:
             self._close()
             return
-        index = self._last
-        if self._is_narrowing and self._last - self._cleared > 1:
+        index, phase = self._last, self._phase
+        if phase is Phase.HALVED:
             index = (self._cleared + self._last) // 2
-        elif self._is_narrowing:
+        elif phase in (Phase.DUMMY, Phase.TESTED):
             await self._rest(self._cleared, limits.REST_SECONDS * 2**self._deaths + self._lasted)
-            if self._dummy_at != self._last and not self._applier.majority.agreement.in_contract_state:
+            if phase is Phase.DUMMY:
                 await self._send_dummy()
                 return
             self._command = self._applier.waiting(self._last)
