@@ -14,6 +14,7 @@ from tests.replica.test_upstream import GET, POST, Connect, ask
 
 from outlive import limits
 from outlive.replica.calls import CallFailed
+from outlive.replica.heartbeat import Heartbeat
 from outlive.types import Outcome
 
 
@@ -136,3 +137,22 @@ async def test_an_answer_that_is_too_large_is_a_sign_of_life(service: TinyServic
     one, before = connect(service.address), asyncio.get_running_loop().time()
     assert isinstance(await ask(one), CallFailed)
     assert one.heard_at >= before
+
+
+async def test_a_service_that_drops_a_slow_read_is_asked_once_more(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in (("SERVICE_WATCH_SECONDS", 0.02), ("SERVICE_SIGN_SECONDS_MAX", 0.3), ("SIGNS_MISSED_HUNG", 2)):
+        monkeypatch.setattr(limits, name, value)
+    copy = Copy()
+    copy.tiny.answer = hang
+    heartbeat = copy.recovery.heartbeat = Heartbeat(copy.tiny.address, "/ready", lambda: copy.pool.busy, lambda: 0.0)
+    beating = asyncio.create_task(heartbeat.run())
+    copy.run()
+    await copy.ready()
+    copy.pool.call(GET, b"GET", lambda answer: None)
+    await until(lambda: heartbeat.hung)
+    copy.tiny.answer = raw(http(b""))
+    copy.pool.reset()
+    await until(lambda: not heartbeat.hung and copy.recovery.ready)
+    assert not copy.process.restarts
+    beating.cancel()
+    await copy.close()

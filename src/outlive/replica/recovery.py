@@ -349,9 +349,15 @@ class Recovery:
             await asyncio.sleep(limits.SWEEP_SECONDS)
 
     async def _wait_hung(self) -> None:
-        """Return once the service has to be started anew. Not while it has a read, which may just take long."""
-        while self.heartbeat is None or not self.heartbeat.hung or self._pool.busy:
+        """Return once the service has to be started anew. Not while it has a read, which may just take long.
+
+        After that read it gets the time for one more sign, for the read may have ended without an answer.
+        """
+        while self.heartbeat is None or not self.heartbeat.hung or self._has_just_read():
             await asyncio.sleep(limits.SWEEP_SECONDS)
+
+    def _has_just_read(self) -> bool:
+        return self._pool.was_busy_since(self._loop.time() - 2 * limits.SERVICE_BEAT_SECONDS)
 
     async def _refuse_short_log(self) -> None:
         """Raise LogsDiffer once it is certain that the log lacks a command that was answered.
@@ -405,6 +411,7 @@ class Recovery:
         LOST, or one of several           suspect                      tried again on a connection of its own
         UNANSWERED, BROKEN or MALFORMED   502, see `broken_off`        the same, and compared with the agreed one
 
+        No command is suspected for a service that had missed its signs of life before.
         An agreed 503 that gets no answer twice in a row is left out: see `_agreed_got_no_answer`.
         What kept a service busy before `began_at` does not count, for that was another process.
         """
