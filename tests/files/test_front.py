@@ -8,6 +8,7 @@ import socket
 import pytest
 from tests.files.house import Service
 from tests.free_ports import free_port
+from tests.ordering.cluster import until
 
 from outlive import limits
 from outlive.addresses import split_address
@@ -68,3 +69,15 @@ async def test_one_client_too_many_takes_the_place_of_a_silent_one_or_is_cut(
     for _, writer in (silent, refused, taken):
         writer.close()
     await front.drain(5)
+
+
+async def test_a_request_that_outlasts_the_drain_is_told_so() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        passage = Passage(silent.getsockname())
+        front = FilesFront(lambda: HttpDoor(passage.take))
+        reader, writer = await asyncio.open_connection(*(await front.listen(f"127.0.0.1:{free_port()}")).split(":"))
+        writer.write(b"POST / HTTP/1.1\r\nHost: app\r\nContent-Length: 0\r\n\r\n")
+        await until(lambda: passage.unanswered)
+        await front.drain(0.1)
+        assert (await reader.read()).startswith(b"HTTP/1.1 504 ")
+        writer.close()

@@ -73,11 +73,15 @@ class FilesFront:
         await finish_accepting()
         for door in tuple(self._doors):
             door.retire()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                while self._doors:
-                    await asyncio.sleep(limits.SWEEP_SECONDS)
-        self.close()
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    while self._doors:
+                        await asyncio.sleep(limits.SWEEP_SECONDS)
+        finally:  # the caller's own time may be up a moment sooner
+            if self._doors:
+                log.warning("the drain ends before all clients have their answers", clients=len(self._doors))
+            self.close()
 
     def stop_waiting(self) -> None:
         """Have no client wait for an answer that is under way."""

@@ -201,8 +201,13 @@ class HttpDoor(asyncio.Protocol):
         return silent and self._service is None and self._finding is None and not self._client.get_write_buffer_size()
 
     def abort(self) -> None:
-        """Cut the connection."""
-        self._client.abort()
+        """Cut the connection. Who still waits for an answer is told that the outcome is not known."""
+        exchanges = self._exchanges
+        if not exchanges.awaited or exchanges.answering or self._finished or self._client.is_closing():
+            self._client.abort()
+        else:
+            self._refuse(UNKNOWN)
+            self._client.close()
 
     def stop_waiting(self) -> None:
         """Go on as if the service were gone: no answer can come."""
