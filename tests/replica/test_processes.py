@@ -158,3 +158,16 @@ async def test_a_service_is_not_started_while_its_processes_stand_still(tmp_path
     await starting
     assert service.pid is not None
     await service.close()
+
+
+def test_leftovers_are_found_from_another_group_and_by_another_path(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    earlier, login, own = processes_of(tmp_path), processes_of(tmp_path / "login"), processes._own_group()
+    with start(earlier, TITLED, 1) as started:
+        monkeypatch.setattr(processes, "_own_group", lambda: own and own / login.name)
+        try:
+            processes.kill_leftovers(tmp_path / ".." / tmp_path.name)
+            assert started.wait(5)
+        finally:
+            earlier.kill()

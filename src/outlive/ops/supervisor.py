@@ -41,7 +41,7 @@ from outlive.ops.version import Version, keep_file_times, replace_project
 from outlive.ops.view import Display, snapshots_may_lack_state
 from outlive.ops.waiting import Waiting
 from outlive.replica.letters import LACKS_STATE_PAGE
-from outlive.replica.processes import processes_of
+from outlive.replica.processes import kill_leftovers
 from outlive.strict_toml import dump
 
 FAILURES_NAMED = 3
@@ -78,7 +78,7 @@ class Supervisor:
         directory.claim()
         directory.refuse_if_draining()
         for name in directory.replica_names():  # a service may have outlived the last run, and would hold its port
-            processes_of(directory.replica(name) / "data").kill()
+            kill_leftovers(directory.replica(name) / "data")
         files = files_directory(run)  # a typo is refused before `fresh` drops anything
         if fresh:
             ports.refuse_taken(run, range(1, run.replicas + 1))  # and so is a port that is taken

@@ -7,7 +7,7 @@ sessions of their own.
                     environment too, for kernels that refuse the limit; but many servers write the title that `ps` shows
                     over their environment.
 
-Either finds what an earlier sidecar has left running.
+Either finds what an earlier sidecar has left running. A group does so only below the same parent: see `kill_leftovers`.
 
 A stop takes effect when a thread leaves the kernel. So no write is half done, and the service's files are as a crash at
 that moment would leave them.
@@ -76,12 +76,22 @@ class Processes(Protocol):
 
 def processes_of(home: Path) -> Processes:
     """Return the processes of the service whose sidecar keeps its data in `home`."""
-    name = f"outlive-{blake2b(os.fsencode(home.absolute()), digest_size=8).hexdigest()}"
+    name = f"outlive-{blake2b(os.fsencode(os.path.realpath(home)), digest_size=8).hexdigest()}"
     parent = _own_group()
     if parent is not None:
         with contextlib.suppress(OSError):  # it is not ours to write to
             return ControlGroup(parent / name)
     return Family(name)
+
+
+def kill_leftovers(home: Path) -> None:
+    """Kill what is left of a service, also if it was started in another login, whose control group is another.
+
+    It would go on writing to the directories of the next one.
+    """
+    processes = processes_of(home)
+    processes.kill()
+    Family(processes.name, adopts=False).kill()
 
 
 def _own_group() -> Path | None:
@@ -107,11 +117,13 @@ class ControlGroup:
         self._events = os.open(group / "cgroup.events", os.O_RDONLY)
         self._counts = os.open(group / "cgroup.stat", os.O_RDONLY)
         self._group = group
+        self._family = Family(self.name, adopts=False)
         descriptors = self._kill, self._members, self._freeze, self._events, self._counts
         weakref.finalize(self, _leave_nothing, group, *descriptors)
 
     def enter(self) -> None:
-        """Join the group, as all children will."""
+        """Join the group, as all children will. The mark is for `kill_leftovers`."""
+        self._family.enter()
         os.write(self._members, b"0")
 
     def pids(self) -> list[int]:
@@ -155,13 +167,13 @@ def _leave_nothing(group: Path, *descriptors: int) -> None:
 class Family:
     """Whoever bears the mark `name`, and their descendants."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, *, adopts: bool = True) -> None:
         self.name = name
         self.still = asyncio.Lock()
         self._mark = f"{MARK}={name}".encode()
         self._limit = int.from_bytes(blake2b(name.encode(), digest_size=7).digest())
         # Whoever loses their parent becomes a child of this process, where `stopped` finds them.
-        if _LIBC.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
+        if adopts and _LIBC.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
             raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER) failed")
 
     def enter(self) -> None:
