@@ -82,7 +82,8 @@ class Shop(TinyService):
                 status = 404
             case "POST", "/unlike":
                 status, state["likes"] = 200 if state["likes"] else 500, 0
-            case "POST", _:
+            case "POST", path:
+                status = 503 if path == "/busy" else 200
                 state["likes"] += 1
             case "GET", "/orders":
                 said = [state["orders"], next(self.clock)]
@@ -384,3 +385,9 @@ async def test_an_accident_at_one_stand_in_hides_no_loss(tmp_path: Path) -> None
 
     checked.shop.answer, checked.shop.forgets = answer, ("likes",)
     assert (await checked.report()).result == "failed"
+
+
+async def test_a_503_that_does_its_work_each_time_stays_in_the_check(tmp_path: Path) -> None:
+    checked = Checked(tmp_path, [b"/orders/2/like", b"/unlike", b"/busy", b"/orders"])
+    checked.shop.forgets, checked.errors[3] = ("likes",), 503
+    assert (await checked.report(end=made(checked.store, 3, b"{}", SessionTable().dump()))).result == "failed"

@@ -166,16 +166,19 @@ class _Check(NamedTuple):
         """Return a replay in which nothing succeeds that had failed, even if no export shows its effect.
 
         It might undo what the export forgets, or have its retry refused, and both stand-ins would agree on that.
-        But if it had done its work before it failed, later writes need that. Then the replay with it is the better one.
+        But later writes may need what it did before it failed. Then failures stay in; 503s only if there are no others.
         """
         failed = frozenset(at for at in failed_commands(self.living) if self.start is None or at > self.start.index)
-        unavailable = frozenset(at for at in failed if self.living[at].status == 503)  # those have done no work
-        straight, probes = plain = await self._straight(unavailable, probes)
-        if made_good := failed - failed_commands(straight.outcomes):
-            straight, probes = await self._straight(unavailable | made_good, probes)
+        plain = await self._straight(frozenset(), probes)
+        if not (made_good := failed - failed_commands(plain[0].outcomes)):
+            return plain
+        straight, probes = await self._straight(made_good, plain[1])
         if failed - failed_commands(straight.outcomes):  # without one try the next succeeds, and there may be hundreds
             straight, probes = await self._straight(failed, probes)
-        return min((straight, probes), plain, key=lambda one: len(self._went_otherwise(one[0]).keys() - failed))
+        if self._went_otherwise(straight).keys() <= self._went_otherwise(plain[0]).keys():
+            return straight, probes
+        unavailable = frozenset(at for at in made_good if self.living[at].status == 503)
+        return plain if unavailable in (frozenset(), made_good) else await self._straight(unavailable, probes)
 
     def _went_otherwise(self, replay: Replay) -> dict[Index, bytes]:
         """Return the heads of writes that succeeded only at the living copies, or only here: a login may have expired.
