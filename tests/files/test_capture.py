@@ -396,7 +396,9 @@ def test_the_comparison_of_all_files_mends_the_image(make: Make, damage: str) ->
     pair = make(lambda root: subprocess.check_call(["sh", "-c", "mkdir d; echo 1 >d/f; ln -s d link"], cwd=root))
     subprocess.check_call(["sh", "-c", damage], cwd=pair.image.files)
     pair.capture.suspects |= {*filter(pair.capture.seems_different, pair.capture.paths())}
-    assert bool(pair.look()) == bool(damage)
+    changes = pair.look()
+    assert bool(changes) == bool(damage)
+    assert len(changes) == 1 or not damage.startswith("chmod")
     assert sum_whole(bytes(pair.image.files)) == sum_whole(bytes(pair.root))
 
 

@@ -64,7 +64,7 @@ class _Found(NamedTuple):
         return other is not None and self == other._replace(modified=self.modified)
 
 
-_NOTHING = _Found(0, 0, Rights(0, 0, 0), False, 0, 0)
+_NOTHING = _Found(0, 0, Rights(-1, -1, -1), False, 0, 0)
 
 
 class Capture:
@@ -225,7 +225,14 @@ class Capture:
         return untold
 
     def _send_anew(self, damaged: set[Path]) -> set[Path]:
-        """Have these names, and all below them, sent whole or as gone: that is right whatever an image has there."""
+        """Have these names, and all below them, sent whole or as gone: that is right whatever an image has there.
+
+        Where only the rights differ, only those are sent.
+        """
+        alike = {path for path in damaged if (found := _find_below(self._image, path)) and self._is(found.kind, path)}
+        for path in alike:
+            self._known[path] = self._known[path]._replace(rights=_NOTHING.rights)
+        damaged = damaged - alike
         if folders := tuple(path + b"/" for path in damaged if self._is(stat.S_IFDIR, path)):
             damaged = damaged | {path for path in self._known if path.startswith(folders)}
         for path in damaged:
