@@ -71,13 +71,15 @@ async def test_one_client_too_many_takes_the_place_of_a_silent_one_or_is_cut(
     await front.drain(5)
 
 
-async def test_a_request_that_outlasts_the_drain_is_told_so() -> None:
+@pytest.mark.parametrize(("executes", "status"), [(True, 504), (False, 503)])
+async def test_a_request_that_outlasts_the_drain_is_told_so(executes: bool, status: int) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        passage = Passage(silent.getsockname())
+        passage, tried = Passage(silent.getsockname() if executes else ("127.0.0.1", free_port())), asyncio.Event()
+        passage.on_input = tried.set  # type: ignore[method-assign]
         front = FilesFront(lambda: HttpDoor(passage.take))
         reader, writer = await asyncio.open_connection(*(await front.listen(f"127.0.0.1:{free_port()}")).split(":"))
         writer.write(b"POST / HTTP/1.1\r\nHost: app\r\nContent-Length: 0\r\n\r\n")
-        await until(lambda: passage.unanswered)
+        await until(lambda: passage.unanswered if executes else tried.is_set())
         await front.drain(0.1)
-        assert (await reader.read()).startswith(b"HTTP/1.1 504 ")
+        assert (await reader.read()).startswith(b"HTTP/1.1 %d " % status)
         writer.close()

@@ -201,12 +201,12 @@ class HttpDoor(asyncio.Protocol):
         return silent and self._service is None and self._finding is None and not self._client.get_write_buffer_size()
 
     def abort(self) -> None:
-        """Cut the connection. Who still waits for an answer is told that the outcome is not known."""
+        """Cut the connection. Who still waits for an answer is told whether the request may have had an effect."""
         exchanges = self._exchanges
         if not exchanges.awaited or exchanges.answering or self._finished or self._client.is_closing():
             self._client.abort()
         else:
-            self._refuse(UNKNOWN)
+            self._refuse(NOBODY if self._finding is not None and not exchanges.uncertain else UNKNOWN)
             self._client.close()
 
     def stop_waiting(self) -> None:
