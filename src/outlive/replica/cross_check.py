@@ -44,7 +44,6 @@ from outlive.replica.stand_in import (
 )
 from outlive.storage.snapshots import Snapshot
 from outlive.types import Command, Index, Outcome
-from outlive.wire import decode_batch
 
 KINDS_MAX = 32
 """Of writes whose paths are probed."""
@@ -237,7 +236,7 @@ def kinds_of_writes(log: Sequence[Delivered], end: Index, living: Mapping[Index,
     kinds: dict[bytes, Kind] = {}
     for entry in log:
         batch = entry.first_index - 1
-        for index, command in enumerate(decode_batch(entry.batch) if entry.batch.size else (), entry.first_index):
+        for index, command in commands_of([entry]):
             if command.is_note or index > end:
                 continue
             name = command.method + _AN_ID.sub(b"/*", _path(command))
