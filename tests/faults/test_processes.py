@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import random
+import signal
 import socket
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -15,6 +18,7 @@ from tests.faults.load import Load
 from tests.faults.network import host
 
 from outlive.config import Consensus
+from outlive.replica.processes import MARK, processes_of
 
 pytestmark = pytest.mark.slow
 
@@ -60,3 +64,19 @@ def test_a_replica_out_of_file_descriptors_goes_on(lab: Lab) -> None:
     with Client(lab.url(VICTIM)) as client:
         assert client.ask("GET", "/integer").status == 200
     judge(lab, load)
+
+
+def test_a_sidecar_ends_what_its_service_has_left_in_another_control_group(lab: Lab) -> None:
+    lab.kill(VICTIM)
+    mark = {MARK: processes_of(lab.data(VICTIM)).name}
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, env=mark) as left:
+        lab.start(VICTIM)
+        lab.ready(VICTIM)
+        assert left.poll() == -signal.SIGKILL
+
+
+def test_a_service_in_a_container_is_no_leftover_though_its_data_has_the_same_path(tmp_path: Path) -> None:
+    program = f"from outlive.replica.processes import processes_of; print(processes_of('{tmp_path}').name, end='')"
+    command, name = [sys.executable, "-c", program], processes_of(tmp_path).name
+    assert subprocess.check_output(command, text=True) == name
+    assert subprocess.check_output(["unshare", "--pid", "--fork", *command], text=True) != name

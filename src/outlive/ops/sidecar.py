@@ -35,6 +35,7 @@ from outlive.ops.mounts import show_home
 from outlive.ops.procs import die_with_parent
 from outlive.ops.progress import Progress
 from outlive.ops.way import Way
+from outlive.replica.processes import kill_leftovers
 from outlive.replica.quorum_watch import QuorumWatch
 from outlive.storage.identity import MARKER_NAME
 
@@ -93,6 +94,7 @@ class Sidecar:
         self._metrics = CollectorRegistry()
         self.certificates = compose.credentials(config)
         self.ordering, self.mesh = compose.ordering(config, self.certificates, self._on_broken)
+        kill_leftovers(Path(config.data_dir))  # the store has its lock now, so they are no living sidecar's
         self._turned = asyncio.Event()
         """Set when readiness may have changed, so that the shared front is joined or left."""
         self._quorum = quorum = QuorumWatch(self.ordering, self._turned.set)

@@ -75,8 +75,12 @@ class Processes(Protocol):
 
 
 def processes_of(home: Path) -> Processes:
-    """Return the processes of the service whose sidecar keeps its data in `home`."""
-    name = f"outlive-{blake2b(os.fsencode(os.path.realpath(home)), digest_size=8).hexdigest()}"
+    """Return the processes of the service whose sidecar keeps its data in `home`.
+
+    A container may have the same path for other data, and its processes can be seen from the host.
+    """
+    where = os.readlink("/proc/self/ns/pid") + os.path.realpath(home)
+    name = f"outlive-{blake2b(os.fsencode(where), digest_size=8).hexdigest()}"
     parent = _own_group()
     if parent is not None:
         with contextlib.suppress(OSError):  # it is not ours to write to
