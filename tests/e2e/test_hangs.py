@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 from pathlib import Path
 
 import pytest
@@ -47,3 +48,37 @@ def test_a_write_is_not_blamed_for_a_hang_that_began_before_it(clusters: Cluster
     eventually(lambda: cluster.log().count("service is silent") >= 2, 20, "both are seen to hang")
     os.kill(pids[0], signal.SIGSTOP)
     assert post(cluster, "one") == 201
+
+
+LOCKING = """
+import http.server, os, threading
+lock = threading.Lock()
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200)
+        self.send_header("Content-Type", "text/event-stream")
+        self.end_headers()
+        with lock:
+            threading.Event().wait()
+
+    def do_POST(self):
+        with lock if self.rfile.read(int(self.headers["Content-Length"])) == b"locks" else threading.Lock():
+            self.send_response(201)
+            self.end_headers()
+
+http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
+"""
+
+
+@pytest.mark.parametrize(("path", "kind"), [("/read", "read"), ("/passed", "passed call")])
+def test_a_write_is_not_blamed_for_the_lock_of_a_call_that_was_given_up(
+    clusters: Clusters, tmp_path: Path, path: str, kind: str
+) -> None:
+    settings = tmp_path / "outlive.toml"
+    settings.write_text('call_seconds = 1\n[[routes]]\npath = "/passed"\nmode = "pass"\n')
+    cluster = clusters.start((sys.executable, "-c", LOCKING), "--replicas", "1", "-f", str(settings))
+    with Client(cluster.urls()[0]) as client:
+        assert client.ask("GET", path).status == 504
+    assert (post(cluster, "free"), post(cluster, "locks")) == (201, 201)
+    assert f"a {kind} got no answer" in cluster.log()

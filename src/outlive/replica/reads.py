@@ -269,8 +269,6 @@ class Reads:
         read.index = max(read.index, self._applier.last_sent)  # the service may have shown what it is just doing
         self._applier.holds -= self._exclusive
         is_silent = isinstance(answer, CallFailed) and answer.fate is Fate.SILENT
-        if isinstance(answer, CallFailed) and answer.fate not in (Fate.NOT_SENT, Fate.ENDLESS):
-            self._name(read, answer.why)
         if self._exclusive:
             if isinstance(answer, CallFailed) and is_silent and read.stretch == self._applier.stretch:
                 self._applier.stop()  # the service has to end, or it may yet store this read's index after a write's
@@ -282,14 +280,15 @@ class Reads:
         self._conclude(read, answer)
 
     def _name(self, read: Read, why: str) -> None:
-        """Log a read that may have hung or ended the service, as nothing else would. Its repetitions are left out."""
+        """Log a call that may have hung or ended the service, as nothing else would. Its repetitions are left out."""
         named = request_line(read.call.head), read.stretch
         if named != self._named:
             self._named = named
-            log.warning("a read got no answer", request=named[0], why=why)
+            kind = "passed call" if read.mode is ReadMode.PASS else "read"
+            log.warning(f"a {kind} got no answer", request=named[0], why=why)
 
     def _pass(self, read: Read) -> None:
-        read.index = self._applier.applied
+        read.index, read.stretch = self._applier.applied, self._applier.stretch
         data = delivery_bytes(read.call.head, b"", read.call.body)
         wanted = functools.partial(self._open.__contains__, read)
         self._passes.call(data, read.call.method, lambda answer: self._conclude(read, answer), wanted)
@@ -300,6 +299,8 @@ class Reads:
         A service that was killed in the middle of it refuses the second call, and is not to blame: one that lives and
         breaks off again is.
         """
+        if isinstance(answer, CallFailed) and answer.fate is not Fate.NOT_SENT:
+            self._name(read, answer.why)
         broken = isinstance(answer, CallFailed) and answer.fate is Fate.BROKEN
         if broken and read.harmless and not read.repeated and read in self._open:
             read.repeated = True

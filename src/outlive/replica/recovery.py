@@ -455,10 +455,15 @@ class Recovery:
         return "it gives no sign of life"
 
     def _hung_at_command(self, why: str, began_at: float) -> str:
+        """Suspect the command, and say whether other work may have held it up.
+
+        A stream, or a call that was given up, may still hold a lock that only some commands take. So all since the
+        service's start counts. Not in a replay, or clients that reconnect could keep a 503 from ever being left out.
+        """
         since = max(self._lane.heard_at, began_at)
-        # A read that was given up may hold a lock to this day, though commands without that lock were answered since.
+        in_replay = self._applier.current_index <= self._majority.agreement.agreed
         reading = self._pool.was_busy_since(since) or self._pool.gave_up_at > began_at
-        others = reading or self.had_other_work_since(since) or self._applier.in_flight > 1
+        others = reading or self.had_other_work_since(since if in_replay else began_at) or self._applier.in_flight > 1
         why = self._name_if_agreed(why, READS_HINT if reading else HANG_HINT)
         self._distrust_index()
         self._suspect("silent", alone=not others)

@@ -82,7 +82,7 @@ class Upstream:
         self.heard_at = float("-inf")
         """When the service last answered."""
         self.gave_up_at = float("-inf")
-        """When a call last got no connection, or no answer in time."""
+        """When a call last got no connection, or no whole answer in time."""
         self._slow_at = float("-inf")
         """When a call was last seen to take long."""
         self._resets = 0
@@ -263,7 +263,7 @@ class Upstream:
     def _answered(self, connection: Connection, waiting: _Waiting, answer: Answer, resets: int) -> None:
         if not isinstance(answer, CallFailed) or answer.fate is Fate.MALFORMED:
             self.heard_at = self._loop.time()
-        elif answer.fate is Fate.SILENT:
+        elif answer.fate in (Fate.SILENT, Fate.ENDLESS):
             self.gave_up_at = self._loop.time()
         if connection in self._full and (connection.room or not connection.busy):  # or a queued call loses its place
             del self._full[connection]
