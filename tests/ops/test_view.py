@@ -278,3 +278,11 @@ def test_status_repeats_that_the_cross_check_came_to_no_result() -> None:
 def test_the_last_drill(results: tuple[str, ...], lines: list[str]) -> None:
     rows = [READY | {"snapshots": {"drill": {"result": one, "compared": at}}} for at, one in enumerate(results, 1)]
     assert view.last_drill([*rows, DOWN]) == lines
+
+
+def test_a_warning_from_before_the_start_is_not_repeated() -> None:
+    out = io.StringIO()
+    with view.Display(Console(file=out, width=160), live=False) as display:
+        display.note("warning: it was not checked")
+        display.update([READY | {"unchecked": "it was not checked"}])
+    assert out.getvalue().count("it was not checked") == 1

@@ -281,7 +281,8 @@ class Display:
         self._console = console
         self._live = Live(console=console, auto_refresh=False) if live else None
         self._known: dict[str, str] = {}
-        self._doubts: list[str] = []
+        self._told: set[str] = set()
+        """The warnings of the last update, and the notes since."""
         self._waiting: queue.Queue[Callable[[], object] | None] = queue.Queue(_WAITING_MAX)
         self._printer = threading.Thread(target=self._show_all, daemon=True)
         """Who reads may stop, or be gone. The replicas must not wait for that, nor end."""
@@ -320,14 +321,16 @@ class Display:
 
     def note(self, text: str) -> None:
         """A line of the supervisor's own."""
+        self._told.add(text)
         self._print(Text(f"-- | {text}", style="bold"))
 
     def update(self, rows: Sequence[Row]) -> None:
         """Show how the replicas are now. A replica that is ready with less than it had must not look all well."""
-        before, self._doubts = self._doubts, doubts(rows)
-        for doubt in self._doubts:
-            if doubt not in before:
-                self.note(f"warning: {doubt}")
+        warnings = [f"warning: {doubt}" for doubt in doubts(rows)]
+        for warning in warnings:
+            if warning not in self._told:
+                self.note(warning)
+        self._told = {*warnings}
         if self._live is not None:
             self._show(functools.partial(self._live.update, table(rows), refresh=True))
             return
