@@ -93,7 +93,11 @@ def test_no_probe_goes_to_a_route_that_either_run_orders(tmp_path: Path, is_new:
 
 
 def test_a_service_that_keeps_its_own_state_is_not_checked(tmp_path: Path) -> None:
-    assert notes_on(left(tmp_path, state="contract")) == []
+    replica, notes = left(tmp_path, state="contract"), list[str]()
+    cross_check.check_snapshots([replica], "one", RunConfig(state="contract"), notes.append)
+    assert notes == []
+    (on_leaving_that_state,) = notes_on(replica)
+    assert "could not be checked against the log: it ran in state contract" in on_leaving_that_state
 
 
 def test_no_stand_in_is_started_in_the_original_of_a_copied_directory(tmp_path: Path) -> None:

@@ -20,6 +20,7 @@ from outlive.ordering import Delivered
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.cross_check import Kind, cross_check, kinds_of_writes, probes_for, restarts_for
 from outlive.replica.drivers import HttpDriver
+from outlive.replica.misread import KeptMisread, Misread
 from outlive.replica.options import CopyOptions
 from outlive.replica.samples import Samples
 from outlive.replica.sessions import SessionTable
@@ -123,7 +124,7 @@ class Checked:
         address, work = self.shop.address, self.directory / str(len(self.process.lives))
         driver, samples = HttpDriver(address, "/snapshot", "/snapshot"), Samples(address, ignored)
         stand_in = StandIn(
-            work, self.process, driver, samples, CopyOptions(CLUSTER, ALONE, address, work, HttpLimits())
+            work, self.process, driver, samples, CopyOptions(CLUSTER, ALONE, address, work, HttpLimits()), ignored
         )
         log = self.log[start.slot if start else 0 :]
         return await cross_check(stand_in, start, end or self.snapshot(), log, self.errors, later)
@@ -148,7 +149,16 @@ async def test_what_the_export_forgets_is_named_by_a_read_that_no_client_sent(
     checked.shop.forgets = (key,)
     report = await checked.report()
     assert (report.result, str(report.difference)) == ("failed", f"GET {read}, its answer")
-    assert await checked.report(f"GET {read}") == DrillReport("passed")
+    assert await checked.report(f"GET {read}", "/orders/*/id") == DrillReport("passed")
+
+
+async def test_a_counter_that_shows_only_in_the_next_export_is_found(checked: Checked, tmp_path: Path) -> None:
+    checked.shop.forgets = ("last_id",)
+    report, kept = await checked.report("GET /orders"), KeptMisread(tmp_path / "misread", "v1", ())
+    assert "changes /orders/1/id; a write after the restore stores something else" in report.why
+    assert report.difference is not None
+    kept.learn(Misread("v1", report.difference))
+    assert kept.found
 
 
 @pytest.mark.parametrize("path", ["/tickets", "/passes"], ids=["in a field", "beside a field with the time"])

@@ -50,7 +50,7 @@ def check_snapshots(
     replica = max(takers, key=lambda one: one.held()[0].slot)
     try:
         replica = _to_check(replica, takers, ignored, drops_log=drops_log)
-        if (config := _last_config(replica, version)) is None:
+        if (config := _last_config(replica, version, run)) is None:
             return None
         note("checking the last snapshot against the log")
         seconds = SECONDS_MAX if not drops_log and _has_passed_drill(replica, version) else UNTRIED_SECONDS_MAX
@@ -116,15 +116,17 @@ def _with_exceptions_of(run: RunConfig, last: SidecarConfig) -> SidecarConfig:
     return msgspec.structs.replace(last, snapshot=snapshot, routes=[*ordered, *last.routes])
 
 
-def _last_config(replica: Stopped, version: str) -> SidecarConfig | None:
+def _last_config(replica: Stopped, version: str, run: RunConfig) -> SidecarConfig | None:
     """Return the settings that the replica last ran with; None if they allow no cross-check. Raises Misuse.
 
     A `contract` service goes on from its own state. A `before-N` has no settings until it is run.
     """
     file = replica.directory.with_name("sidecar.toml")
     config = load_sidecar(file) if file.exists() else None
-    if config is None or config.state == "contract" or not config.app.place:
+    if config is None or config.state == run.state == "contract" or not config.app.place:
         return None
+    if config.state == "contract":
+        raise Misuse("it ran in state contract, and this run goes on from its export")
     if config.version != version:
         raise Misuse(f"it never ran here, and the settings are those of another version - {file}")
     if Path(config.data_dir).resolve() != replica.directory.resolve():

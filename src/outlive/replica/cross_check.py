@@ -4,8 +4,8 @@ A drill takes two snapshots, and a service with few writes may not have them for
 deploy rests on its export. Sample reads only show what clients have read lately.
 
 So two stand-ins execute the same log, and one is restarted from its export on the way and at the end. A counter that
-the export forgets shows in the answer to the next write, and a name that was taken in a refusal that turns into a
-success. Other data shows when both are *probed*: by the sample reads, and a GET of the paths that were written
+the export forgets shows in what the next write answers or stores, and a name that was taken in a refusal that turns
+into a success. Other data shows when both are *probed*: by the sample reads, and a GET of the paths that were written
 to. No living copy gets that GET, for some handlers take any method for a write.
 
 The one that was never restarted also has to come to the last snapshot's state. Nothing else checks that snapshot, and
@@ -24,12 +24,15 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+import msgspec
+
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered
 from outlive.replica.answers import is_lasting_refusal
 from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.broken_off import service_status
 from outlive.replica.difference import CLOCK, Difference, summary
+from outlive.replica.misread import STORED_OTHERWISE
 from outlive.replica.samples import UNANSWERED, place_of
 from outlive.replica.stand_in import (
     DrillReport,
@@ -128,11 +131,8 @@ class _Check(NamedTuple):
         if not kinds:  # no write has succeeded, but the service may still refuse its own export
             await self.stand_in.carry_on(self.end)
         straight, probes = await self._without_failures(wanted)
-        if first := await self._differing(restarts, straight, probes):
-            # An answer that tells the time differs too, but not in the same way twice.
-            second = await self._differing(restarts, *await self._straight(straight.left_out, probes))
-            if lost := next((place for answers, place in first.items() if answers in second), None):
-                return not_taken_back(lost)
+        if lost := await self._changed_by(restarts, straight, probes):
+            return not_taken_back(lost)
         if self.stand_in.between(straight.state, self.end) and (unlike := await self.unlike_log()):
             return DrillReport("unlike_log", unlike)
         untried = [*self._went_otherwise(straight).values(), *(head for head in wanted if head not in probes)]
@@ -203,14 +203,36 @@ class _Check(NamedTuple):
             raise
         return straight, probes
 
-    async def _differing(
+    async def _changed_by(
         self, restarts: Sequence[Index], straight: Replay, probes: Sequence[bytes]
-    ) -> dict[object, Difference]:
-        """Return the requests that a restart changes, each by both of its answers."""
+    ) -> Difference | None:
+        """Return an answer that restarts change, or else a place in the export.
+
+        What tells the time differs too, but not in the same way twice.
+        """
         stand_in, start, end, log, _ = self
-        restarted = await stand_in.carry_on(start, log, end, straight.left_out, probes=probes, restarts=restarts)
-        found: dict[object, Difference] = {}
-        for index, place in stand_in.misanswered(restarted, straight.outcomes, log).items():
+        replay = functools.partial(stand_in.carry_on, start, log, end, straight.left_out, restarts=restarts)
+        restarted = await replay(probes=probes)
+        answers = self._other_answers(straight, restarted, probes)
+        places = stand_in.all_between(straight.state, restarted.state) if len(restarts) > 1 else []
+        if not (answers or places):
+            return None
+        straight_again, probes = await self._straight(straight.left_out, probes)
+        restarted_again = await replay(probes=probes)
+        answers_again = self._other_answers(straight_again, restarted_again, probes)
+        if lost := next((place for both, place in answers.items() if both in answers_again), None):
+            return lost
+        twins = (straight, straight_again), (restarted, restarted_again)
+        if not places or any(stand_in.between(one.state, other.state) for one, other in twins):
+            return None
+        if stand_in.between(straight.state, (await stand_in.carry_on(straight.state)).state):
+            return None  # the restore alone does that, which each copy's read-back will see
+        return msgspec.structs.replace(places[0], cause=STORED_OTHERWISE)
+
+    def _other_answers(self, straight: Replay, restarted: Replay, probes: Sequence[bytes]) -> dict[object, Difference]:
+        """Return the requests that a restart changes, each by both of its answers."""
+        stand_in, found = self.stand_in, dict[object, Difference]()
+        for index, place in stand_in.misanswered(restarted, straight.outcomes, self.log).items():
             found[index, stand_in.digests(straight.outcomes[index], restarted.outcomes[index])] = place
         for head, expected, got in zip(probes, straight.probed, restarted.probed, strict=False):
             if expected and got and expected != got:

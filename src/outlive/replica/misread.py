@@ -19,6 +19,8 @@ from outlive.replica.samples import ANSWER, KEY_ORDER
 
 FILE_NAME = "misread.json"
 VERSIONS_MAX = 16
+STORED_OTHERWISE = "a write after the restore stores something else, as it does if the export forgets an id counter"
+"""The cause of a difference that only the cross-check sees. It counts as a wrong read."""
 
 
 class Misread(msgspec.Struct, frozen=True):
@@ -54,7 +56,9 @@ class KeptMisread:
 
     def _counts(self, misread: Misread) -> bool:
         """A missing answer may be a killed service."""
-        return misread.read.at in (ANSWER, KEY_ORDER) and not any(map(misread.read.is_within, self._ignored))
+        read = misread.read
+        lacks_state = read.at in (ANSWER, KEY_ORDER) or read.cause == STORED_OTHERWISE
+        return lacks_state and not any(map(read.is_within, self._ignored))
 
 
 def merge(files: Sequence[Path]) -> None:

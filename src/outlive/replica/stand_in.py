@@ -40,6 +40,7 @@ from outlive.replica.difference import DAMAGE, Difference, first_difference, gra
 from outlive.replica.drivers import StateDriver
 from outlive.replica.letters import MISSING_STATE, request_line
 from outlive.replica.majority import Majority
+from outlive.replica.misread import STORED_OTHERWISE
 from outlive.replica.omissions import ONE_BY_ONE_MAX, choose
 from outlive.replica.options import CopyOptions
 from outlive.replica.recovery import Recovery
@@ -533,6 +534,7 @@ def not_taken_back(lost: Difference, snapshot: str = "a snapshot", *, more: Sequ
     flag = f"--snapshot-ignore {shlex.quote(lost.pattern)}"
     what = summary([lost, *more], _what_happens)
     what += "; it is compared byte by byte, so its order must not vary" if lost.is_in_bytes else ""
+    what += f"; {lost.cause}" if lost.cause == STORED_OTHERWISE else ""
     return DrillReport("failed", f"a start from {snapshot} {what} ({MEND}, add {flag})", lost)
 
 
