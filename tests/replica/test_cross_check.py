@@ -401,3 +401,18 @@ async def test_a_503_that_does_its_work_each_time_stays_in_the_check(tmp_path: P
     checked = Checked(tmp_path, [b"/orders/2/like", b"/unlike", b"/busy", b"/orders"])
     checked.shop.forgets, checked.errors[3] = ("likes",), 503
     assert (await checked.report(end=made(checked.store, 3, b"{}", SessionTable().dump()))).result == "failed"
+
+
+@pytest.mark.parametrize("varies", [False, True], ids=["a restore changes it", "it tells the time"])
+async def test_another_place_in_the_export_neither_counts_nor_hides_a_counter(checked: Checked, varies: bool) -> None:
+    shop, clock = checked.shop, itertools.count()
+
+    async def serve(request: Request, writer: asyncio.StreamWriter) -> None:
+        await shop.serve(request, writer)
+        if varies or request.line.startswith("PUT /snapshot"):
+            shop.state["a_stamp"] = next(clock) if varies else "restored"
+
+    shop.answer = serve
+    assert (await checked.report("GET /orders")).difference is None
+    shop.forgets = ("last_id",)
+    assert str((await checked.report("GET /orders")).difference) == "/orders/1/id"

@@ -214,20 +214,30 @@ class _Check(NamedTuple):
         replay = functools.partial(stand_in.carry_on, start, log, end, straight.left_out, restarts=restarts)
         restarted = await replay(probes=probes)
         answers = self._other_answers(straight, restarted, probes)
-        places = stand_in.all_between(straight.state, restarted.state) if len(restarts) > 1 else []
-        if not (answers or places):
+        if not (answers or (len(restarts) > 1 and stand_in.between(straight.state, restarted.state))):
             return None
         straight_again, probes = await self._straight(straight.left_out, probes)
         restarted_again = await replay(probes=probes)
         answers_again = self._other_answers(straight_again, restarted_again, probes)
         if lost := next((place for both, place in answers.items() if both in answers_again), None):
             return lost
-        twins = (straight, straight_again), (restarted, restarted_again)
-        if not places or any(stand_in.between(one.state, other.state) for one, other in twins):
-            return None
-        if stand_in.between(straight.state, (await stand_in.carry_on(straight.state)).state):
-            return None  # the restore alone does that, which each copy's read-back will see
-        return msgspec.structs.replace(places[0], cause=STORED_OTHERWISE)
+        return await self._stored_otherwise((straight, straight_again), (restarted, restarted_again))
+
+    async def _stored_otherwise(self, straight: Sequence[Replay], restarted: Sequence[Replay]) -> Difference | None:
+        """Return a place in which the exports of two replays of each kind differ by the restarts on the way.
+
+        Not one that varies anyway, nor one that the last restore alone changes: each copy's read-back sees that.
+        """
+
+        def between(one: Replay, other: Replay) -> list[Difference]:
+            return self.stand_in.all_between(one.state, other.state)
+
+        first, second = map(between, straight, restarted)
+        counted = (_patterns(first) & _patterns(second)) - _patterns(between(*straight) + between(*restarted))
+        if counted:
+            counted -= _patterns(between(straight[0], await self.stand_in.carry_on(straight[0].state)))
+        place = next((place for place in first if place.pattern in counted), None)
+        return place and msgspec.structs.replace(place, cause=STORED_OTHERWISE)
 
     def _other_answers(self, straight: Replay, restarted: Replay, probes: Sequence[bytes]) -> dict[object, Difference]:
         """Return the requests that a restart changes, each by both of its answers."""
@@ -238,6 +248,10 @@ class _Check(NamedTuple):
             if expected and got and expected != got:
                 found[head, expected, got] = place_of(head)
         return found
+
+
+def _patterns(places: Sequence[Difference]) -> set[str]:
+    return {place.pattern for place in places}
 
 
 async def _weed_out(probes: Sequence[bytes], replay: Callable[[Sequence[bytes]], Awaitable[Replay]]) -> Straight:
