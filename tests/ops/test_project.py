@@ -303,3 +303,15 @@ def test_each_link_to_the_working_copy_is_known(tmp_path: Path, files: str, link
     (tmp_path / "var").symlink_to("real")
     (tmp_path / "data").symlink_to("real/data")
     assert Project(tmp_path, large=False, files=tmp_path / files).links_to_work == links
+
+
+@pytest.mark.parametrize("way", ["../outside", ".tools/lib", ".tools", ".tools/lib/rules.py"])
+def test_what_a_visible_link_leads_to_belongs_to_the_version(project: Path, way: str) -> None:
+    """What is outside is copied under its first name, and hidden ones come first."""
+    write(project, "../outside/rules.py", ".tools/.cache/x")
+    (project / ".tools" / "lib").symlink_to("../../outside")
+    (project / ".tools" / "loop").symlink_to(".")
+    (project / "lib").symlink_to(way)
+    digests = Project(project, large=False).copy(project.parent / "copy")
+    assert ".tools/lib/rules.py" in digests
+    assert ".tools/.cache/x" not in digests

@@ -23,7 +23,7 @@ import re
 import shutil
 import stat
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -127,7 +127,8 @@ class Project:
                 shutil.copymode(source, copy)  # only now: it may forbid to write there
         except OSError as error:
             raise _unreadable(error) from error
-        return {name: one for name, one in digests.items() if name != PROJECT_FILE and not NOT_COMPARED.search(name)}
+        compared = {*_compared(digests, to)} - {PROJECT_FILE}
+        return {name: one for name, one in digests.items() if name in compared}
 
     def variables(self, ours: Mapping[str, str], place: str, program: str) -> dict[str, str]:
         """Return what is different in the environment of a copy of the service, `program`, that runs in `place`."""
@@ -240,6 +241,19 @@ class Project:
         """Return the way to what is copied in from outside already. A second copy would miss the service's writes."""
         first = self._first_names.setdefault(os.path.realpath(source), source)
         return None if first == source else os.path.relpath(first, source.parent)
+
+
+def _compared(names: Collection[str], copy: Path) -> Iterator[str]:
+    """Yield the names that are not hidden, and what is hidden but has a visible link, as in current -> .releases/2."""
+    tops, real = [""], os.path.realpath(copy)
+    for top in tops:
+        for name in names:
+            if f"{name}/".startswith(top) and not NOT_COMPARED.search(name[len(top) :]):
+                yield name
+                if os.path.islink(copy / name):
+                    target = os.path.relpath(os.path.realpath(copy / name), real) + "/"
+                    if NOT_COMPARED.search(target) and target not in tops:
+                        tops.append(target)
 
 
 def _is_group(path: Path) -> bool:
