@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 import time
 import urllib.request
 from collections.abc import Callable
@@ -188,8 +189,8 @@ def test_a_run_changes_nothing_while_a_sidecar_of_the_last_one_drains(tmp_path: 
     refused = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
     assert (refused.returncode, data.exists()) == (3, True)
     assert "r1 of the last run has not ended yet" in refused.stderr
-    store.close()
-    directory.refuse_if_draining()
+    threading.Timer(0.3, store.close).start()
+    directory.wait_for_last_sidecars()
 
 
 def test_nothing_outlives_a_killed_supervisor(start: Callable[..., Running]) -> None:

@@ -19,6 +19,7 @@ import contextlib
 import fcntl
 import os
 import shutil
+import time
 import uuid
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -27,6 +28,7 @@ from typing import IO, Literal
 import msgspec
 import psutil
 
+from outlive import limits
 from outlive.durable import fsync_path, remove_tree, replace_file, walk
 from outlive.errors import Broken, IdentityRefused, Misuse, NetworkRefused, StorageBroken
 from outlive.ops.version import (
@@ -191,19 +193,18 @@ class RunDirectory:
                 what = f"the state here was taken by driver {taken} - {self.path}"
                 raise Misuse(what, f"add {way}, as before; --fresh drops the state")
 
-    def refuse_if_draining(self) -> None:
-        """Raise IdentityRefused if a sidecar of a killed run is still there: a new run deletes files that it uses.
+    def wait_for_last_sidecars(self) -> None:
+        """Let the sidecars of a killed run drain: a new run deletes files that they use. Raises IdentityRefused.
 
         One that was paused would never end, so it is killed.
         """
-        for name in self.replica_names():
-            data = self.replica(name) / "data"
-            if is_in_use(data):
-                _kill_if_paused(data)
-            if is_in_use(data):
-                raise IdentityRefused(
-                    f"{name} of the last run has not ended yet - {self.path}", "try again in a moment"
-                )
+        until = time.monotonic() + limits.DRAIN_SECONDS_MAX
+        while left := [name for name in self.replica_names() if is_in_use(self.replica(name) / "data")]:
+            if time.monotonic() > until:
+                raise IdentityRefused(f"{left[0]} of the last run has not ended yet - {self.path}", "try again")
+            for name in left:
+                _kill_if_paused(self.replica(name) / "data")
+            time.sleep(limits.SWEEP_SECONDS)
 
     def refuse_if_half_rescued(self, cluster: ClusterInfo) -> None:
         """Raise IdentityRefused if a replica is a cluster of its own by now: both would serve at the shared front."""

@@ -76,7 +76,7 @@ class Supervisor:
             hint = "leave it out; to rebuild a copy, use `outlive members replace`"
             raise Misuse("--trust has no effect on a service that goes on from its own files or state", hint)
         directory.claim()
-        directory.refuse_if_draining()
+        directory.wait_for_last_sidecars()
         for name in directory.replica_names():  # a service may have outlived the last run, and would hold its port
             kill_leftovers(directory.replica(name) / "data")
         files = files_directory(run)  # a typo is refused before `fresh` drops anything
