@@ -166,7 +166,7 @@ async def test_a_service_that_got_the_request_for_nothing_never_serves(copy: Cop
     ends = ends_later(copy, b"1", 0.03)
 
     async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
-        if request.line.startswith("OPTIONS"):
+        if request.line.startswith("GET"):
             probed.append(len(copy.process.lives))
             copy.majority.rulings.tell(SetAside(1, has_retrial=True))
         await ends(request, writer)
@@ -179,13 +179,14 @@ async def test_a_service_that_got_the_request_for_nothing_never_serves(copy: Cop
     assert len(copy.process.lives) > probed[-1]
 
 
-async def test_a_command_is_named_though_an_empty_body_ends_the_service_too(copy: Copy) -> None:
+async def test_a_command_is_named_though_an_unknown_path_ends_the_service_too(copy: Copy) -> None:
     ends = ends_later(copy, b"1", 0.03)
 
     async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
-        if request.line.startswith("OPTIONS"):
+        if request.line.startswith("GET"):
             end_later(copy, 0)
-        await ends(request, writer)
+        else:
+            await ends(request, writer)
 
     copy.tiny.answer = answer
     copy.deliver(1)
@@ -328,13 +329,16 @@ async def test_a_service_that_ends_while_it_rests_is_sent_nothing_more(copy: Cop
     assert copy.applier.executions == executions + 1
 
 
-async def test_a_service_that_ends_after_so_many_requests_has_no_command_blamed(copy: Copy) -> None:
-    """As gunicorn's workers do with --max-requests."""
+@pytest.mark.parametrize(("counted", "seconds"), [(("",), 0.0), (("GET", "POST"), 0.03)])
+async def test_a_service_that_ends_after_so_many_requests_has_no_command_blamed(
+    copy: Copy, counted: tuple[str, ...], seconds: float
+) -> None:
+    """As gunicorn's workers do with --max-requests. A handler in Go never sees `OPTIONS *`."""
 
     async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
         await copy.tiny.count(request, writer)
-        if len(copy.tiny.got) == 5:
-            end_later(copy, 0.0)
+        if sum(one.line.startswith(counted) for one in copy.tiny.got) == 5:
+            end_later(copy, seconds)
 
     copy.tiny.answer = answer
     copy.deliver(*range(1, 9))

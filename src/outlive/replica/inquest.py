@@ -30,6 +30,7 @@ import structlog
 
 from outlive import limits
 from outlive.replica.apply import Applier
+from outlive.replica.calls import Answer, CallFailed
 from outlive.replica.letters import letter
 from outlive.replica.notes import FOR_EVER
 from outlive.replica.rebuilds import EARLIER_START
@@ -49,9 +50,9 @@ INNOCENT_HINT = (
     "its last lines may say why; if it ends after so many requests (gunicorn --max-requests), leave that out and run it"
     " with --keep-log"
 )
-DUMMIES = (b"OPTIONS *", b"GET /outlive-inquest")
-"""The first does nothing, by RFC 9110 §9.3.7. But its empty body may end a handler that takes it for a write, so an end
-after it is only believed after the second too. Both are well-formed, or a server that counts its requests would not."""
+DUMMIES = (b"GET /outlive-inquest", b"OPTIONS *")
+"""The second is for a service that ends at the first without an answer, as some do at any unknown path. It shows less:
+many servers answer it themselves, so a handler that counts its requests never sees it."""
 
 
 class Phase(enum.Enum):
@@ -85,6 +86,7 @@ class Inquest:
         """The command in whose place the service has outlived a dummy."""
         self._dummy = 0
         """Which of DUMMIES is sent next."""
+        self._has_answered_dummy = False
         self._deaths = 0
         """How often the service outlived a rest before `_last`, the only one that is left, and ended after it."""
         self._tested_at = self._lasted = 0.0
@@ -138,7 +140,7 @@ class Inquest:
                 self._lasted = self._loop.time() - self._tested_at
             self._cleared, self._last, self._ends = cleared, last, self._ends + 1
             self._tell()
-        elif self.has_sent_dummy and self._dummy + 1 < len(DUMMIES):
+        elif self.has_sent_dummy and not self._has_answered_dummy and self._dummy + 1 < len(DUMMIES):
             self._dummy += 1
         elif self.open:
             log.error("the service ends by itself, and no request explains it", hint=INNOCENT_HINT)
@@ -169,9 +171,12 @@ class Inquest:
         self._cleared = index
 
     async def _send_dummy(self) -> None:
-        self.has_sent_dummy = True
+        def on_answer(answer: Answer) -> None:
+            self._has_answered_dummy = not isinstance(answer, CallFailed)
+
+        self.has_sent_dummy, self._has_answered_dummy = True, False
         dummy = DUMMIES[self._dummy]
-        self._pool.call(dummy + b" HTTP/1.1\r\nHost: service\r\n\r\n", dummy.split()[0], lambda answer: None)
+        self._pool.call(dummy + b" HTTP/1.1\r\nHost: service\r\n\r\n", dummy.split()[0], on_answer)
         await self._rest(self._cleared, limits.REST_SECONDS)
         self._dummy_at = self._last
 

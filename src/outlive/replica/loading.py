@@ -41,7 +41,8 @@ class Loading:
         """The service was started, or its state was put in; not if a `contract` one goes on where it stood."""
         self._started_at = self._loop.time()
         self.has_served = False
-        """Since then, it has answered a command with something else than 503."""
+        """Since then, it has answered a command with something else than 503. Until then, each end lengthens the pause
+        before the next start: the service may end at any request."""
 
     def note_answer(self, index: Index, answer: bytes) -> None:
         """Take the digest of this copy's answer to a client's command."""
