@@ -315,3 +315,14 @@ def test_what_a_visible_link_leads_to_belongs_to_the_version(project: Path, way:
     digests = Project(project, large=False).copy(project.parent / "copy")
     assert ".tools/lib/rules.py" in digests
     assert ".tools/.cache/x" not in digests
+
+
+def test_a_hidden_link_on_the_way_makes_another_version(project: Path) -> None:
+    write(project, "v1/app.py", "v2/app.py", ".deploy/notes")
+    (project / "current").symlink_to(".deploy/live")
+    (live := project / ".deploy" / "live").symlink_to("../v1")
+    before = Project(project, large=False).copy(project.parent / "copy")
+    assert Project(project, large=False).copy(project.parent / "other") == before
+    live.unlink()
+    live.symlink_to("../v2")
+    assert Project(project, large=False).copy(project.parent / "copy") != before

@@ -23,7 +23,7 @@ import re
 import shutil
 import stat
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -127,8 +127,8 @@ class Project:
                 shutil.copymode(source, copy)  # only now: it may forbid to write there
         except OSError as error:
             raise _unreadable(error) from error
-        compared = {*_compared(digests, to)} - {PROJECT_FILE}
-        return {name: one for name, one in digests.items() if name in compared}
+        digests.pop(PROJECT_FILE, None)
+        return _compared(digests, to)
 
     def variables(self, ours: Mapping[str, str], place: str, program: str) -> dict[str, str]:
         """Return what is different in the environment of a copy of the service, `program`, that runs in `place`."""
@@ -243,17 +243,21 @@ class Project:
         return None if first == source else os.path.relpath(first, source.parent)
 
 
-def _compared(names: Collection[str], copy: Path) -> Iterator[str]:
-    """Yield the names that are not hidden, and what is hidden but has a visible link, as in current -> .releases/2."""
-    tops, real = [""], os.path.realpath(copy)
+def _compared(digests: Mapping[str, str], copy: Path) -> dict[str, str]:
+    """Return those of what is not hidden, or has a visible link, as in current -> .releases/2."""
+    tops, real, found = [""], os.path.realpath(copy), {}
     for top in tops:
-        for name in names:
-            if f"{name}/".startswith(top) and not NOT_COMPARED.search(name[len(top) :]):
-                yield name
-                if os.path.islink(copy / name):
-                    target = os.path.relpath(os.path.realpath(copy / name), real) + "/"
-                    if NOT_COMPARED.search(target) and target not in tops:
-                        tops.append(target)
+        for name, digest in digests.items():
+            if not f"{name}/".startswith(top) or NOT_COMPARED.search(name[len(top) :]):
+                continue
+            found[name] = digest
+            if os.path.islink(copy / name) and (end := below(os.path.realpath(copy / name), real)):
+                target = f"{end[1:]}/"
+                if NOT_COMPARED.search(target) and target not in tops:
+                    tops.append(target)
+                if end[1:] != os.path.normpath(Path(name).parent / os.readlink(copy / name)):
+                    found[name] += f", and on to {_shown(end)}"  # a link on the way may be hidden
+    return found
 
 
 def _is_group(path: Path) -> bool:
