@@ -416,3 +416,10 @@ async def test_another_place_in_the_export_neither_counts_nor_hides_a_counter(ch
     assert (await checked.report("GET /orders")).difference is None
     shop.forgets = ("last_id",)
     assert str((await checked.report("GET /orders")).difference) == "/orders/1/id"
+
+
+async def test_a_counter_is_found_though_the_last_write_to_its_path_draws_no_id(tmp_path: Path) -> None:
+    checked = Checked(tmp_path, [b"/tickets"] * 3 + [b"/tickets?like"] * 2)
+    assert await checked.report() == DrillReport("passed")
+    checked.shop.forgets = ("last_id",)
+    assert str((await checked.report()).difference) == "POST /tickets, its answer"

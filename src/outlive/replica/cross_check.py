@@ -126,7 +126,7 @@ class _Check(NamedTuple):
     async def _verdict(self) -> DrillReport:
         kinds = kinds_of_writes(self.log, self.end.index, self.living)
         wanted = [*(sample.head for sample in self.end.manifest.samples), *probes_for(kinds)]
-        restarts = [*restarts_for(kinds), self.end.index]
+        restarts = [*restarts_for(kinds, self._middle()), self.end.index]
         await asyncio.to_thread(self.stand_in.find_nothing)
         if not kinds:  # no write has succeeded, but the service may still refuse its own export
             await self.stand_in.carry_on(self.end)
@@ -137,6 +137,11 @@ class _Check(NamedTuple):
             return DrillReport("unlike_log", unlike)
         untried = [*self._went_otherwise(straight).values(), *(head for head in wanted if head not in probes)]
         return DrillReport("passed", summary([place_of(head, "") for head in untried], str))
+
+    def _middle(self) -> Index:
+        """Return the index after which the second half of the batches with a successful write begins; else 0."""
+        starts = [one.first_index - 1 for one in self.log if kinds_of_writes([one], self.end.index, self.living)]
+        return starts[len(starts) // 2] if len(starts) > 1 else 0
 
     async def unlike_log(self) -> str:
         """Say where `end` differs from what the log leads to, if it does. Raises Misbehaviour if no replay can tell.
@@ -284,11 +289,12 @@ def kinds_of_writes(log: Sequence[Delivered], end: Index, living: Mapping[Index,
     return [*kinds.values()][-KINDS_MAX:]
 
 
-def restarts_for(kinds: Sequence[Kind]) -> list[Index]:
+def restarts_for(kinds: Sequence[Kind], middle: Index = 0) -> list[Index]:
     """Return as few places as lie between two writes of each kind.
 
     If those are too many, the ones for a POST are kept, since that draws ids; and of these the latest.
-    If there is room, one lies right before a refusal, which may rest on any earlier write.
+    If there is room, one lies right before a refusal, which may rest on any earlier write. If there still is, one lies
+    in the `middle`: paths don't tell the kinds apart if they hold names, or are all the same, as with GraphQL.
     """
     is_for_post: dict[Index, bool] = {}
     for kind in sorted(kinds, key=lambda kind: kind.last.method != b"POST"):
@@ -297,7 +303,7 @@ def restarts_for(kinds: Sequence[Kind]) -> list[Index]:
             is_for_post[kind.last_batch] = kind.last.method == b"POST"
     for_refusals = sorted({kind.refusal_batch for kind in kinds} - {0, *is_for_post})
     places = for_refusals + sorted(is_for_post, key=lambda place: (is_for_post[place], place))
-    return sorted(places[-RESTARTS_MAX:])
+    return sorted([*{middle} - {0, *places}, *places][-RESTARTS_MAX:])
 
 
 def probes_for(kinds: Sequence[Kind]) -> list[bytes]:
