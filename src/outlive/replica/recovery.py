@@ -458,7 +458,8 @@ class Recovery:
         """Suspect the command, and say whether other work may have held it up.
 
         A stream, or a call that was given up, may still hold a lock that only some commands take. So all since the
-        service's start counts. Not in a replay, or clients that reconnect could keep a 503 from ever being left out.
+        service's start counts. In a replay that holds only for reads, or clients that reconnect their streams could
+        keep a 503 from ever being left out.
         """
         since = max(self._lane.heard_at, began_at)
         in_replay = self._applier.current_index <= self._majority.agreement.agreed
