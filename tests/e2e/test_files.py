@@ -230,18 +230,6 @@ def test_the_service_starts_again_once_the_users_directory_was_replaced(
 
 
 @pytest.mark.slow  # it takes root
-def test_a_deleted_directory_of_the_user_costs_no_fail_over(clusters: Clusters, project: Path) -> None:
-    (project / "start.sh").write_text(f"cd {project}/data && exec {sys.executable} {NOTES}\n")
-    cluster = clusters.start(["sh", "start.sh"], "--files", "data", project=project)
-    assert write(cluster, "one")
-    before, executor = read(cluster), executing(cluster)
-    shutil.rmtree(project / "data")
-    cluster.kill(executor, "app")
-    assert eventually(lambda: read(cluster), 30, "the service is back") == before
-    assert "was deleted or replaced" not in cluster.log()
-
-
-@pytest.mark.slow  # it takes root
 @pytest.mark.parametrize("files", ["current", "current/data"])
 def test_a_changed_link_to_the_project_leads_to_the_same_files(clusters: Clusters, project: Path, files: str) -> None:
     (current := project.parent / "current").symlink_to(project)

@@ -72,14 +72,6 @@ class Places(NamedTuple):
     mount_points: tuple[str, ...] = ()
     """The user's paths at which we mount the working copy for the service."""
 
-    def make_mount_point(self) -> None:
-        """The user may have deleted `own`, and the service would make one that nobody replicates."""
-        if str(self.own) in self.mount_points:
-            try:
-                os.makedirs(os.path.realpath(self.own), exist_ok=True)
-            except OSError as error:
-                raise StorageBroken(f"{self.own} can't be made: {error.strerror}", "put a directory there") from error
-
     def check_links(self) -> None:
         """Raise StorageBroken if the service has put something else there: nothing in that would be replicated."""
         for link in self.links:
@@ -444,7 +436,6 @@ class Executor:
             copy_tree(image, work)
         except OSError as error:
             raise StorageBroken(f"the image can't be copied to {work}: {error}", "see whether there is room") from error
-        self._places.make_mount_point()
         self._mount_points.hold()
         shown = os.fsencode(real(self._places.shown) if self._places.shown else "")
         self._capture = Capture(os.fsencode(work), os.fsencode(image), self._processes.started, shown)

@@ -66,6 +66,8 @@ def enter_mounts(config: SidecarConfig) -> None:
     if files is not None and files.shown:
         enter_copy(Path(files.work), Path(files.shown))
     elif app.protected is not None:
+        if files is not None:  # the user may have deleted it, and the service would make one that nobody replicates
+            os.makedirs(os.path.realpath(files.own), exist_ok=True)
         protect(Path(app.protected))
     if files is not None:
         for path in filter(os.path.isdir, mount_points(config)):
