@@ -149,7 +149,8 @@ async def test_what_the_export_forgets_is_named_by_a_read_that_no_client_sent(
     checked.shop.forgets = (key,)
     report = await checked.report()
     assert (report.result, str(report.difference)) == ("failed", f"GET {read}, its answer")
-    assert await checked.report(f"GET {read}", "/orders/*/id") == DrillReport("passed")
+    in_the_export = ["/orders/*/id"] if key == "last_id" else []
+    assert await checked.report(f"GET {read}", *in_the_export) == DrillReport("passed")
 
 
 async def test_a_counter_that_shows_only_in_the_next_export_is_found(checked: Checked, tmp_path: Path) -> None:

@@ -179,13 +179,14 @@ async def test_a_service_that_got_the_request_for_nothing_never_serves(copy: Cop
     assert len(copy.process.lives) > probed[-1]
 
 
-async def test_a_command_is_named_though_an_unknown_path_ends_the_service_too(copy: Copy) -> None:
+@pytest.mark.parametrize(("method", "answers"), [("GET", False), ("OPTIONS", True)])
+async def test_a_command_is_named_though_one_dummy_ends_the_service_too(copy: Copy, method: str, answers: bool) -> None:
     ends = ends_later(copy, b"1", 0.03)
 
     async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
-        if request.line.startswith("GET"):
+        if is_fatal := request.line.startswith(method):
             end_later(copy, 0)
-        else:
+        if answers or not is_fatal:
             await ends(request, writer)
 
     copy.tiny.answer = answer
