@@ -326,3 +326,17 @@ def test_a_hidden_link_on_the_way_makes_another_version(project: Path) -> None:
     live.unlink()
     live.symlink_to("../v2")
     assert Project(project, large=False).copy(project.parent / "copy") != before
+
+
+@pytest.mark.parametrize(
+    ("command", "file", "counts"),
+    [
+        ("node .dist/server/index.mjs", ".dist/chunks/rules.mjs", True),
+        ("uvicorn --app-dir=/srv/shop/web/.dist app:app", "web/.dist/app.py", True),
+        ("node .dist/index.mjs", ".dist/.cache/x", False),
+        ("python app.idea ../x .", ".idea/workspace.xml", False),
+    ],
+)
+def test_a_hidden_directory_counts_if_the_command_names_it(project: Path, command: str, file: str, counts: bool) -> None:
+    write(project, file)
+    assert (file in Project(project, large=False).copy(project.parent / "copy", command.split())) == counts

@@ -23,7 +23,7 @@ import re
 import shutil
 import stat
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -41,6 +41,7 @@ LINKED = frozenset({".venv", "venv", "node_modules"})
 ABSOLUTE = re.compile(r"(?<![\w.}-])(?<!:/)(?:/[\w.-]+)+")
 NOT_COMPARED = re.compile(r"(?:^|/)(?:\.[^/]*/|(?:[^/]+~|#[^/]+#|\.#[^/]+|\.[^/]+\.sw[o-p]|\.DS_Store)$)")
 """Found in the name of what lies in a hidden directory, and of an editor's backup, lock or swap file."""
+HIDDEN_NAME = re.compile(r"(?<![\w.-])\.[\w.-]+")
 LEFT_OUT = re.compile(rf"\.git|{CACHE.pattern}")
 
 PTH_FILES = "lib/python*/*-packages/*.pth"
@@ -100,11 +101,11 @@ class Project:
         """All names that lead straight to the working copy. Links of the user's may give the files several."""
         return [part.name for part in self._parts if part.link == _to_work(part.name)]
 
-    def copy(self, to: Path) -> dict[str, str]:
+    def copy(self, to: Path, command: Sequence[str] = ()) -> dict[str, str]:
         """Copy it to `to`, which is replaced, and return digests of what decides how the service behaves, by name.
 
-        Libraries are not among them, nor our settings, nor what editors and tools leave behind. Raises Misuse
-        when a file can't be read.
+        Libraries are not among them, nor our settings, nor what editors and tools leave behind, unless the `command`
+        names its directory. Raises Misuse when a file can't be read.
         """
         remove_tree(to)
         to.mkdir()
@@ -128,7 +129,7 @@ class Project:
         except OSError as error:
             raise _unreadable(error) from error
         digests.pop(PROJECT_FILE, None)
-        return _compared(digests, to)
+        return _compared(digests, to, command)
 
     def variables(self, ours: Mapping[str, str], place: str, program: str) -> dict[str, str]:
         """Return what is different in the environment of a copy of the service, `program`, that runs in `place`."""
@@ -243,9 +244,9 @@ class Project:
         return None if first == source else os.path.relpath(first, source.parent)
 
 
-def _compared(digests: Mapping[str, str], copy: Path) -> dict[str, str]:
-    """Return those of what is not hidden, or has a visible link, as in current -> .releases/2."""
-    tops, real, found = [""], os.path.realpath(copy), {}
+def _compared(digests: Mapping[str, str], copy: Path, command: Sequence[str]) -> dict[str, str]:
+    """Return those of what is not hidden, is named by the command, or has a visible link: current -> .releases/2."""
+    tops, real, found = ["", *_named_by(command, digests)], os.path.realpath(copy), {}
     for top in tops:
         for name, digest in digests.items():
             if not f"{name}/".startswith(top) or NOT_COMPARED.search(name[len(top) :]):
@@ -258,6 +259,13 @@ def _compared(digests: Mapping[str, str], copy: Path) -> dict[str, str]:
                 if end[1:] != os.path.normpath(Path(name).parent / os.readlink(copy / name)):
                     found[name] += f", and on to {_shown(end)}"  # a link on the way may be hidden
     return found
+
+
+def _named_by(command: Sequence[str], names: Iterable[str]) -> list[str]:
+    """Return the hidden directories that the command names, as in `node .output/server/index.mjs`."""
+    named = HIDDEN_NAME.findall(" ".join(command))
+    directories = {parent for name in {*map(os.path.dirname, names)} for parent in (Path(name), *Path(name).parents)}
+    return sorted(f"{directory}/" for directory in directories if directory.name in named)
 
 
 def _is_group(path: Path) -> bool:

@@ -92,7 +92,7 @@ class Supervisor:
         self._project = Project(Path.cwd(), large=run.copy, files=files, linked=linked)
         layout.refuse_unreached_files(run, self._project, may_mount=may_mount())
         draft = directory.project.with_suffix(".new")  # a run that is refused leaves the files of the one before
-        version = Version(run.command, self._project.copy(draft))
+        version = Version(run.command, self._project.copy(draft, run.command))
         self._run, self._directory, self._display = run, directory, display
         self._resumption = Resumption(run, directory, display.note, trust)
         self._cluster = self._admit(cluster, version, keep_log=keep_log)

@@ -128,7 +128,7 @@ def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
     linked = OWN if files == here and may_mount() else None
     project = None if _runs_in_place(run) else Project(here, large=run.copy, files=files, linked=linked)
     layout.refuse_unreached_files(run, project)
-    digests = project.copy(home / "project.new") if project else {}
+    digests = project.copy(home / "project.new", run.command) if project else {}
     known_as = mounted or (project and ("." if project.whole else project.link_to_files)) or "{files}"
     version = Version(run.command, digests | {"host.version": run.host.version})
     key_scope = tuple(name.lower() for name in run.http.key_scope)
