@@ -88,6 +88,12 @@ def test_equal_values_may_come_in_other_bytes(pair: Pair) -> None:
     assert pair.of(b'{"a": [1.0, NaN], "b": "\\u00e4"}', '{"b":"ä","a":[1,NaN]}'.encode()) == []
 
 
+def test_large_whole_numbers_are_compared_exactly_however_they_are_written(pair: Pair) -> None:
+    one = b"[1.798761600123e18, 9007199254740993.0, 9007199254740993.0, 1e9999]"
+    other = b"[1798761600123000000, 9007199254740993, 9007199254740992, 10e9998]"
+    assert [found.where for found in pair.of(one, other)] == ["/2"]
+
+
 @pytest.mark.parametrize(
     ("one", "other", "where"),
     [

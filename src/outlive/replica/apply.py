@@ -347,7 +347,7 @@ class Applier:
     def _verdict_on(self, turn: Turn) -> Verdict:
         """Decide what is to be done about the command of a turn, given everything before it."""
         index, command = turn.index, turn.command
-        if command is None:
+        if command is None:  # the end of an empty batch: there is nothing to refuse, and nothing is sent
             return EXECUTE
         if command.is_note:
             return self.majority.heed(index)

@@ -409,9 +409,11 @@ def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return members
 
 
-def _exact(number: str) -> float | str:
+def _exact(number: str) -> int | float | str:
     """Keep as text what has more digits than a float, or a restore that loses them would pass."""
     exact = Decimal(number).normalize(Context(prec=len(number)))
+    if exact.adjusted() < _DIGITS_MAX and exact == exact.to_integral_value():
+        return int(exact)  # above 2**53, a float would not equal the same number without a point
     return float(number) if Decimal(repr(float(number))) == exact else _as_text(exact)
 
 

@@ -11,8 +11,9 @@ equal. It takes place in a process of its own; here is decided when, and what fo
 Which replica it falls to is drawn, with the last proven snapshot as the seed, so that they agree without a word. Where
 two think that it is theirs, only time is lost. Where there can be no drills, every snapshot counts as proven.
 
-The leader holds no drills, nor does a replica with a full disk. Their copies are checked only as the peer. As a rule
-that is whoever offers a snapshot first, and some never would. So a drill waits for a peer that is overdue (`_overdue`).
+The leader holds no drills unless it is alone, and a replica with a full disk holds none. Their copies are checked only
+as the peer. As a rule that is whoever offers a snapshot first, and some never would. So a drill waits for a peer that
+is overdue (`_overdue`).
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ from outlive import limits
 from outlive.consensus.core import Change
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered, OrderingStatus
-from outlive.replica.answers import AnswerDigest, is_lasting_refusal, makes_good, without_fields
+from outlive.replica.answers import TRY_LATER, AnswerDigest, is_lasting_refusal, makes_good, without_fields
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN, Applied, Applier
 from outlive.replica.broken_off import is_broken_off, service_status
 from outlive.replica.difference import DAMAGE, Difference, first_difference, gravest_differences, summary
@@ -57,6 +57,7 @@ from outlive.wire import decode_batch
 
 ALONE = ReplicaId(0)
 INCOMPLETE = f"{MISSING_STATE}, a read that changes state (give it an ordered route), or copies that had parted before"
+LET_THROUGH = "%s, which got %d at first and succeeds in a replay (a limit has to go by Outlive-Time, and be exported)"
 STARTS_MAX = 3
 """A stand-in that does not come up in so many is given up, or nobody would hear of that for minutes."""
 PROBE_SECONDS_MAX, RESTARTED_PROBE_SECONDS_MAX = 3.0, 10.0
@@ -280,10 +281,7 @@ class StandIn:
         majority.agreement.omissions.chosen_by_drill = left_out
         applier = Applier(past, lane, majority, options.pipeline, facts.membership)
         end = last.index
-        # It stands still on coming to a stop, and is held if it starts at the end. `until` is the inquest's to set.
-        applier.holds = int(facts.base.index == end)
-        applier.due = lambda before, after: any(before.commands < stop <= after.commands for stop in (*restarts, end))
-        applier.on_quiet = lambda stretch: None
+        _stop_at(applier, (*restarts, end), is_there=facts.base.index == end)
         failures: dict[Index, Outcome] = {}
         applier.on_applied = functools.partial(_keep_failure, failures)
         restorer = Restorer(store, self._driver, past, _nobody)
@@ -337,6 +335,13 @@ class StandIn:
                 what = f"gets no further than index {furthest}" if furthest else f"does not come up at {address}"
                 raise Misbehaviour(f"a second copy of the service {what}")
             await asyncio.sleep(limits.TICK_SECONDS)
+
+
+def _stop_at(applier: Applier, stops: Sequence[Index], *, is_there: bool) -> None:
+    """Have the applier wait at each stop, as for a checkpoint that nobody takes. `until` is the inquest's to set."""
+    applier.due = lambda before, after: any(before.commands < stop <= after.commands for stop in stops)
+    applier.on_quiet = lambda stretch: None
+    applier.holds = int(is_there)  # no checkpoint is due where it starts
 
 
 def commands_of(log: Sequence[Delivered]) -> Iterator[tuple[Index, Command]]:
@@ -428,9 +433,10 @@ async def _compared(
     parted = stand_in.between(replay.state, end)
     misanswered = functools.partial(stand_in.misanswered, living=living, log=log)
     wrong_write = functools.partial(_wrong_write, replay, replay_without, living, misanswered)
+    let_through = _let_through(replay, living, log)
     if not parted:
         wrong = misread or await wrong_write() or await _wrong_read(replay, replay_without)
-        return not_taken_back(wrong) if wrong else DrillReport("passed")
+        return _with_suspect(not_taken_back(wrong), let_through) if wrong else DrillReport("passed")
     if excuse := _excuse(replay, living, start.index, end.index):
         return DrillReport("unclear", f"it found a difference in {parted}, but {excuse}")
     for state in (end, replay.state):  # it may be the export that differs, which is no reason to refuse writes
@@ -438,10 +444,26 @@ async def _compared(
             return not_taken_back(lost)
     by_chance = stand_in.between(replay.state, (await replay_without(replay.left_out)).state)
     if not by_chance and (wrong := misread or await wrong_write()):
-        report = not_taken_back(wrong)  # a living copy gave that answer, so it is the stand-in that lacks state
+        # A living copy gave that answer, so it is the stand-in that lacks state.
+        report = _with_suspect(not_taken_back(wrong), let_through)
         return msgspec.structs.replace(report, why=f"{report.why}; the states differ too, in {parted}")
-    cause = DAMAGE if parted.cause == DAMAGE else INCOMPLETE
+    cause = DAMAGE if parted.cause == DAMAGE else f"{let_through}, {INCOMPLETE}" if let_through else INCOMPLETE
     return DrillReport("parted", difference=by_chance or msgspec.structs.replace(parted, cause=cause))
+
+
+def _let_through(replay: Replay, living: Mapping[Index, Outcome], log: Sequence[Delivered]) -> str:
+    """Name the first write that the `living` copy had turned away for the moment, and that succeeded in the replay.
+
+    It excuses no difference: a rebuilt copy would execute it too, and the export may have forgotten a lock.
+    """
+    for index, command in commands_of(log):
+        if (status := _status(living, index)) in TRY_LATER and _status(replay.outcomes, index) < 400:
+            return LET_THROUGH % (request_line(command.head), status)
+    return ""
+
+
+def _with_suspect(report: DrillReport, suspect: str) -> DrillReport:
+    return msgspec.structs.replace(report, why=f"{report.why}; the cause may also be {suspect}") if suspect else report
 
 
 def _excuse(replay: Replay, living: Mapping[Index, Outcome], start: Index, end: Index) -> str:
@@ -512,7 +534,10 @@ async def _wrong_read(replay: Replay, replay_without: ReplayWithout) -> Differen
 
 
 def _status(outcomes: Mapping[Index, Outcome], index: Index) -> int:
-    """Return the status of a copy's answer; 0 if it is not known. What was left out changed as little as a 503."""
+    """Return the status of a copy's answer. What was left out changed as little as a 503.
+
+    It is 0 if that is forgotten. In a replay that means a success, for `_keep_failure` has all the others.
+    """
     outcome = outcomes.get(index, OUTCOME_FORGOTTEN)
     return 0 if outcome == OUTCOME_FORGOTTEN else 503 if outcome == FAILED_BEFORE else service_status(outcome)
 
