@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import lmdb
@@ -291,3 +292,23 @@ class TestFailedCommit:
 
 def test_broken_is_what_the_driver_waits_for() -> None:
     assert issubclass(StorageBroken, Broken)
+
+
+@pytest.mark.parametrize("mode", [Mode.SYNC, Mode.ASYNC])
+@pytest.mark.parametrize("name", ["data", "data/log/data.mdb"])
+def test_no_commit_succeeds_once_a_copy_has_taken_the_place_of_the_log(tmp_path: Path, name: str, mode: Mode) -> None:
+    store, path = LmdbStore(tmp_path / "data", IDENTITY, mode), tmp_path / name
+    store.commit([Persist(1, BALLOT, [(1, value(1))], 0)])
+    old = path.rename(tmp_path / "old")
+    (shutil.copytree if old.is_dir() else shutil.copy)(old, path)
+    with closing(store), pytest.raises(StorageBroken, match="replaced while in use"):
+        store.commit([Persist(2, BALLOT, [(2, value(2))], 0)])
+    with closing(LmdbStore(tmp_path / "data", IDENTITY, mode)) as again:
+        assert (again.recover().votes, again.commits) == ({1: value(1)}, store.commits)
+
+
+def test_no_commit_succeeds_once_the_log_is_deleted(tmp_path: Path) -> None:
+    with closing(LmdbStore(tmp_path, IDENTITY)) as store:
+        (tmp_path / "log/data.mdb").unlink()
+        with pytest.raises(StorageBroken, match="No such file"):
+            store.commit([Persist(1, BALLOT, [(1, value(1))], 0)])

@@ -14,6 +14,7 @@ fsync. Hence the rules:
   of which a second file, `commits`, keeps a lower bound, so that a log that fell back by a transaction is found.
 - A store that holds data is scanned in a child process before it is opened: see `verify`, which also tells what of the
   damage can be repaired. Damage that comes to light later ends the process; the next start scans again.
+- A commit fails unless its file is still the one that the next start would open. An fsync of a deleted file succeeds.
 - A failed commit fences the store for good: the kernel may have dropped the very pages that failed, so that a second
   fsync would succeed and prove nothing. A full disk or map is no exception, although LMDB keeps what it had: the
   driver refuses writes long before (`room`), and a restart finds the map larger than the file.
@@ -27,6 +28,7 @@ Never use a store after a fork. Read transactions end before the event loop runs
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
@@ -88,6 +90,7 @@ class LmdbStore:
         self._tag = identity_tag(identity)
         self._mode = mode
         self._path = directory / STORE_NAME
+        self._file = self._path / DATA_NAME
         self._fault: StorageBroken | None = None
         self._meta = _NO_META
         self._open_records: dict[Slot, _Open] = {}
@@ -115,13 +118,13 @@ class LmdbStore:
     def _open(self, held: ExitStack) -> None:
         with self._fencing():
             self._path.mkdir(exist_ok=True)
-            data = self._path / DATA_NAME
-            if data.exists() and data.stat().st_size:
+            if self._file.exists() and self._file.stat().st_size:
                 self.damaged = verify_in_child(self._path, self._tag)
             self._counter = CommitCounter(self._path / "commits", create=self._owner.fresh)
             held.callback(self._counter.close)
             self._env = open_environment(self._path, sync=self._mode is Mode.SYNC)
             held.callback(self._env.close)
+            self._opened = self._file.stat()
             self._load()
         if self._meta.commits == 0:
             self._initialise()
@@ -245,6 +248,8 @@ class LmdbStore:
             meta = meta._replace(chosen_digest=_trimmed(txn, meta, trim))
             # One call: each gives up the interpreter and has to get it back.
             txn.cursor().putmulti([*items, (META_KEY, encode_meta(self._tag, meta))])
+        if not os.path.samestat(self._file.stat(), self._opened):
+            raise StorageBroken(f"{self._file}: replaced while in use", "stop a replica before you move its data")
         self._counter.write(meta.commits)
         self._meta = meta
 
