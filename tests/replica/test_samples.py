@@ -14,6 +14,7 @@ from tests.storage.made import CLUSTER, made
 
 from outlive import limits
 from outlive.replica.samples import ANSWER, KEY_ORDER, NO_ANSWER, Samples
+from outlive.storage.manifest import HASH_BYTES, Sample
 from outlive.storage.snapshots import SnapshotStore
 from outlive.types import Call
 
@@ -99,3 +100,25 @@ async def test_another_answer_is_named(
     pages.page = http(body, status)
     found = await asyncio.to_thread(samples.differing, snapshot)
     assert (found and str(found)) == (differs and f"GET /stock, {differs}")
+
+
+@pytest.mark.parametrize(
+    ("fields", "hashes", "differs"),
+    [
+        (b"Content-Type: application/octet-stream\r\n", 3, ANSWER),
+        (b'Content-Type: image/png\r\nETag: "2"\r\n', 3, None),
+        (b"Content-Type: image/png\r\n", 2, None),
+    ],
+)
+async def test_the_type_of_an_answer_counts_if_the_snapshot_has_it(
+    pages: Pages, tmp_path: Path, fields: bytes, hashes: int, differs: str | None
+) -> None:
+    samples, snapshot = Samples(pages.address), made(SnapshotStore(tmp_path, CLUSTER), 1)
+    samples.note(get("/logo"))
+    pages.page = http(b"x", 200, b"Content-Type: image/png\r\n")
+    ((head, digest),) = await asyncio.to_thread(samples.take, 1)
+    sample = Sample(head, digest[: hashes * HASH_BYTES])
+    snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=(sample,))
+    pages.page = http(b"x", 200, fields)
+    found = await asyncio.to_thread(samples.differing, snapshot)
+    assert (found and found.at) == differs

@@ -106,6 +106,7 @@ class Samples:
             if not self._may_ask(head):
                 continue
             status, digest = self._ask(read_bytes(head, snapshot.index, b""), limits.STATE_SILENCE_SECONDS_MAX)
+            digest = digest[: len(expected)]  # an older snapshot has no hash of the type
             if status not in _TURNED_AWAY and (status, digest) != (200, expected):
                 reordered = status == 200 and digest[HASH_BYTES:] == expected[HASH_BYTES:]
                 place = place_of(head, KEY_ORDER if reordered else NO_ANSWER if status in _NOT_UP else ANSWER)
@@ -138,7 +139,7 @@ class Samples:
         return any(map(place.is_within, self._ignored))
 
     def _ask(self, request: bytes, seconds: float) -> tuple[int, bytes]:
-        """Return the status and a digest of the body; status 0 if there is no answer in time."""
+        """Return the status and a digest of body and type; status 0 if there is no answer in time."""
         self.fatal.sending(_line(request))
         until, body = time.monotonic() + seconds, bytearray()
         try:
@@ -152,7 +153,7 @@ class Samples:
                             raise TimeoutError
         except (OSError, http.client.HTTPException):
             return 0, b""
-        return response.status, _digest(bytes(body))
+        return response.status, _digest(bytes(body), response.headers.get_content_type())
 
 
 def _line(head: bytes) -> bytes:
@@ -167,13 +168,16 @@ def _keep(heads: dict[bytes, bytes], head: bytes) -> None:
         heads.pop(oldest, None)
 
 
-def _digest(body: bytes) -> bytes:
-    """Return two hashes: of the body, and of the same with sorted keys. An operator may ignore their order."""
+def _digest(body: bytes, media_type: str) -> bytes:
+    """Return three hashes: of the body, of that with sorted keys (an operator may ignore their order), and of its type.
+
+    No other field counts. Those of a read may go by the clock or by a file's time, as Expires and ETag do.
+    """
     in_order = body
     if len(body) <= limits.SAMPLE_JSON_BYTES_MAX:
         with contextlib.suppress(ValueError, RecursionError):
             in_order = json.dumps(json.loads(body), sort_keys=True).encode()
-    return chunk_hash(body) + chunk_hash(in_order)
+    return chunk_hash(body) + chunk_hash(in_order) + chunk_hash(media_type.encode())
 
 
 def place_of(head: bytes, at: str = ANSWER) -> Difference:
