@@ -105,6 +105,15 @@ def test_no_stand_in_is_started_in_the_original_of_a_copied_directory(tmp_path: 
     assert "could not be checked against the log: the last run was in another directory" in note
 
 
+@pytest.mark.parametrize("why", ["in another directory", "of another version", "can't be read"])
+def test_a_deploy_is_refused_if_one_more_run_would_allow_the_check(tmp_path: Path, why: str) -> None:
+    replica = left(tmp_path, data_dir=str(tmp_path / "original"), version="two" if "version" in why else "one")
+    if "read" in why:
+        replica.directory.with_name("sidecar.toml").write_text("")
+    with pytest.raises(IdentityRefused, match=f"{why}.* first run the last version here once"):
+        cross_check.check_snapshots([replica], "one", RunConfig(), print, drops_log=True)
+
+
 def test_no_version_is_blamed_for_what_the_command_of_another_does(tmp_path: Path) -> None:
     (note,) = notes_on(left(tmp_path, version="two"))
     assert "the settings are those of another version" in note

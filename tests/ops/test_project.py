@@ -337,6 +337,8 @@ def test_a_hidden_link_on_the_way_makes_another_version(project: Path) -> None:
         ("python app.idea ../x .", ".idea/workspace.xml", False),
     ],
 )
-def test_a_hidden_directory_counts_if_the_command_names_it(project: Path, command: str, file: str, counts: bool) -> None:
+def test_a_hidden_directory_counts_if_the_command_names_it(
+    project: Path, command: str, file: str, counts: bool
+) -> None:
     write(project, file)
     assert (file in Project(project, large=False).copy(project.parent / "copy", command.split())) == counts

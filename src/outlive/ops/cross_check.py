@@ -32,7 +32,13 @@ STILL_CHECKING = (
     "still checking, for up to {:g} s in all: what the export forgets would be lost"
     " - to go on without the check, press Ctrl-C and set snapshot.drill = false for one run"
 )
+NOT_CHECKED = "the last snapshot could not be checked, and a deploy keeps nothing else"
 CRASHED_HINT = "try again; to deploy without the check, set snapshot.drill = false for one run"
+RUN_ONCE_HINT = "first run the last version here once; or, to deploy unchecked, set snapshot.drill = false for one run"
+
+
+class _NoSettings(Misuse):
+    """The last version has left none with which a stand-in could be started. One more run of it would."""
 
 
 def check_snapshots(
@@ -41,7 +47,7 @@ def check_snapshots(
     """Cross-check the `version` that ran last, before the `run` that comes next, and tell the user what is wrong.
 
     Return None if there is nothing to check: it has taken no snapshot, or is known to leave state out.
-    Raises IdentityRefused if the check crashes before a run that `drops_log`: no later check could make up for it.
+    Raises IdentityRefused if it crashes or lacks settings before a run that `drops_log`: there is no later check.
     """
     ignored = run.snapshot.ignore
     takers = [one for one in replicas if (newest := one.snapshot()) and newest.manifest.version == version]
@@ -58,6 +64,8 @@ def check_snapshots(
     except ChildProcessError as error:
         report = DrillReport("failed", str(error))
     except (OutliveError, OSError) as error:
+        if drops_log and isinstance(error, _NoSettings):
+            raise IdentityRefused(f"{NOT_CHECKED}: {error}", RUN_ONCE_HINT) from error
         report = DrillReport("unclear", str(error))
     if report.difference is not None:
         note(f"warning: the snapshots leave state out: {report.why}")
@@ -68,8 +76,7 @@ def check_snapshots(
     elif report.result == "unlike_log":
         note(f"warning: {replica.name}'s last snapshot is not what the log leads to, in {report.why}")
     elif report.result == "failed" and drops_log:
-        what = f"the last snapshot could not be checked, and a deploy keeps nothing else: {report.why}"
-        raise IdentityRefused(f"{what} - {replica.directory / JOB}.log", CRASHED_HINT)
+        raise IdentityRefused(f"{NOT_CHECKED}: {report.why} - {replica.directory / JOB}.log", CRASHED_HINT)
     elif warning := unchecked(report):
         note(f"warning: {warning}")
     return report
@@ -122,15 +129,18 @@ def _last_config(replica: Stopped, version: str, run: RunConfig) -> SidecarConfi
     A `contract` service goes on from its own state. A `before-N` has no settings until it is run.
     """
     file = replica.directory.with_name("sidecar.toml")
-    config = load_sidecar(file) if file.exists() else None
+    try:
+        config = load_sidecar(file) if file.exists() else None
+    except Misuse as error:  # its hints are for a file that the user wrote
+        raise _NoSettings(f"the settings of the last run can't be read - {file}") from error
     if config is None or config.state == run.state == "contract" or not config.app.place:
         return None
     if config.state == "contract":
         raise Misuse("it ran in state contract, and this run goes on from its export")
     if config.version != version:
-        raise Misuse(f"it never ran here, and the settings are those of another version - {file}")
+        raise _NoSettings(f"it never ran here, and the settings are those of another version - {file}")
     if Path(config.data_dir).resolve() != replica.directory.resolve():
-        raise Misuse(f"the last run was in another directory, and a check would start the service there - {file}")
+        raise _NoSettings(f"the last run was in another directory, and a check would start the service there - {file}")
     return config
 
 

@@ -24,6 +24,7 @@ import msgspec
 
 from outlive import limits
 from outlive.config import RunConfig, SidecarConfig
+from outlive.durable import replace_file
 from outlive.errors import Misuse, OutliveError
 from outlive.files.own import claim, refuse_without_room
 from outlive.intercept.server import HttpServer
@@ -261,7 +262,10 @@ class Supervisor:
 
     def _child(self, name: str, config: SidecarConfig) -> Child:
         file = self._directory.replica(name) / "sidecar.toml"
-        file.write_text(dump(config))
+        try:
+            replace_file(file, dump(config).encode())  # the next run's cross-check needs it, however this one ends
+        except OSError:  # a full disk has no room for a second file, and must not keep all replicas from starting
+            file.write_text(dump(config))
         return Child(name, file, self._display, self._shared_port.fileno(), lambda: self._has_run(config.replica))
 
     def _has_run(self, number: int) -> bool:
