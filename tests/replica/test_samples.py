@@ -122,3 +122,11 @@ async def test_the_type_of_an_answer_counts_if_the_snapshot_has_it(
     pages.page = http(b"x", 200, fields)
     found = await asyncio.to_thread(samples.differing, snapshot)
     assert (found and found.at) == differs
+
+
+async def test_early_hints_do_not_change_a_sample(pages: Pages) -> None:
+    samples = Samples(pages.address)
+    samples.note(get("/"))
+    (plain,) = await asyncio.to_thread(samples.take, 1)
+    pages.page = b"HTTP/1.1 103 Early Hints\r\nLink: </app.css>\r\n\r\n" * 2 + pages.page
+    assert await asyncio.to_thread(samples.take, 1) == (plain,)

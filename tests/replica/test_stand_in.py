@@ -277,6 +277,31 @@ async def test_a_write_that_only_a_replay_lets_through_is_named(
     assert "POST /, which got 429 at first and succeeds in a replay" in repr(report)
 
 
+@pytest.mark.parametrize(
+    ("statuses", "result"), [([404], "failed"), ([500], "failed"), ([409, 500], "passed"), ([429], "passed")]
+)
+async def test_a_refusal_has_to_keep_its_status(drilled: Drilled, statuses: list[int], result: str) -> None:
+    """The living copy gave 409. Stand-ins give the `statuses` from the last to the first, and then stay at that."""
+
+    async def refuse_10(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"10":
+            writer.write(http(b"", statuses.pop() if len(statuses) > 1 else statuses[0]))
+        else:
+            await drilled.service.serve(request, writer)
+
+    drilled.service.answer, drilled.errors = refuse_10, {10: 409}
+    assert (await drilled.report([number for number in ALL if number != 10])).result == result
+
+
+async def test_early_hints_are_not_taken_for_the_answer_to_an_export_or_a_restore(drilled: Drilled) -> None:
+    async def hint_first(request: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(b"HTTP/1.1 103 Early Hints\r\nLink: </app.css>\r\n\r\n")
+        await drilled.service.serve(request, writer)
+
+    drilled.service.answer = hint_first
+    assert await drilled.report(ALL) == DrillReport("passed")
+
+
 @pytest.mark.parametrize("tenth", [Outcome(500, b"", b""), Outcome(502, b"", b""), broken_off(200)])
 @pytest.mark.parametrize("seen", [b"without 10", b"with 10"])
 async def test_an_answer_may_rest_on_a_failure_that_left_no_trace_in_the_state(

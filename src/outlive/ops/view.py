@@ -83,7 +83,7 @@ OUTVOTED_HINT = (
     "it has been restored since; if the others had been restored too, the export may leave state out, so look at"
     " what that request did"
 )
-NO_DRILL = "no restore drill has ended since these replicas started: one begins after two new snapshots"
+NO_DRILL = "no replica has finished a restore drill since its last start: one begins after two new snapshots"
 NOBODY_RESTORED = "no copy serves: if a new version can't take the old one's state, run the old one again"
 NOBODY_EXECUTES = "the service is not up at any replica: if that lasts, the leader's log says why"
 NO_MAJORITY = (

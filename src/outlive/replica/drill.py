@@ -12,8 +12,8 @@ Which replica it falls to is drawn, with the last proven snapshot as the seed, s
 two think that it is theirs, only time is lost. Where there can be no drills, every snapshot counts as proven.
 
 The leader holds no drills unless it is alone, and a replica with a full disk holds none. Their copies are checked only
-as the peer. As a rule that is whoever offers a snapshot first, and some never would. So a drill waits for a peer that
-is overdue (`_overdue`).
+as the peer. As a rule the peer is whoever offers a snapshot first, so one that is always second would never be checked.
+Therefore a drill waits for a peer that is overdue (`_overdue`).
 """
 
 from __future__ import annotations

@@ -97,6 +97,18 @@ class Deadline:
 # --- http ------------------------------------------------------------------------------------------------------------
 
 
+class FinalResponse(http.client.HTTPResponse):
+    """Skips interim answers. Python's client skips only 100, and would take 103 Early Hints for the answer."""
+
+    def begin(self) -> None:
+        """Read up to the end of the final head."""
+        for _ in range(limits.INTERIM_RESPONSES_MAX + 1):
+            self.headers = None  # type: ignore[assignment]  # or `begin` thinks that it is done
+            super().begin()
+            if not http.HTTPStatus.PROCESSING <= self.status < http.HTTPStatus.OK:
+                return
+
+
 class HttpDriver:
     """GET `get` of the service at `address` is its state, PUT `put` replaces it; any 2xx to the PUT will do."""
 
@@ -151,6 +163,7 @@ class HttpDriver:
     @contextlib.contextmanager
     def _exchange(self, method: str, path: str) -> Iterator[http.client.HTTPConnection]:
         connection = http.client.HTTPConnection(self._host, self._port, timeout=limits.STATE_SILENCE_SECONDS_MAX)
+        connection.response_class = FinalResponse
         try:
             connection.connect()
             yield connection

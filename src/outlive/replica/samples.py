@@ -23,6 +23,7 @@ from outlive.addresses import split_address
 from outlive.protocols.canonical import read_bytes
 from outlive.replica.answers import TRY_LATER
 from outlive.replica.difference import Difference
+from outlive.replica.drivers import FinalResponse
 from outlive.replica.fatal_reads import FatalReads
 from outlive.replica.letters import MISSING_STATE
 from outlive.storage.manifest import HASH_BYTES, Sample, chunk_hash
@@ -145,7 +146,7 @@ class Samples:
         try:
             with socket.create_connection(self._address, seconds) as connection:
                 connection.sendall(_ENCODINGS.sub(b"", request))
-                with http.client.HTTPResponse(connection) as response:
+                with FinalResponse(connection) as response:
                     response.begin()
                     while piece := response.read1(limits.RESPONSE_BODY_BYTES_MAX - len(body)):
                         body += piece

@@ -59,7 +59,7 @@ ALONE = ReplicaId(0)
 INCOMPLETE = f"{MISSING_STATE}, a read that changes state (give it an ordered route), or copies that had parted before"
 LET_THROUGH = "%s, which got %d at first and succeeds in a replay (a limit has to go by Outlive-Time, and be exported)"
 STARTS_MAX = 3
-"""A stand-in that does not come up in so many is given up, or nobody would hear of that for minutes."""
+"""A stand-in that is restarted more often without coming up is given up, or nobody would hear of it for minutes."""
 PROBE_SECONDS_MAX, RESTARTED_PROBE_SECONDS_MAX = 3.0, 10.0
 """Silence after a restart counts against the export, so a read that is merely slow must not pass for that."""
 REPLAYS_MAX = 8 + ONE_BY_ONE_MAX
@@ -228,11 +228,11 @@ class StandIn:
         return (here, there) if is_rest_equal else (without_fields(here), without_fields(there))
 
     def _contradicts(self, ours: Outcome, theirs: Outcome) -> bool:
-        """A success has to be the same. A refusal must not become one, or a coupon that was used is good again."""
+        """A success has to be the same. A refusal has to keep its status, as it has to at a rebuilt copy."""
         if theirs.status < 400:
             here, there = self.digests(ours, theirs)
             return here != there
-        return is_lasting_refusal(theirs.status) and ours.status < 400
+        return is_lasting_refusal(theirs.status) and ours.status not in (theirs.status, *TRY_LATER)
 
     def find_nothing(self) -> None:
         """Raise Misbehaviour if there is a state to be had before any stand-in was started.
