@@ -114,6 +114,14 @@ def test_a_deploy_is_refused_if_one_more_run_would_allow_the_check(tmp_path: Pat
         cross_check.check_snapshots([replica], "one", RunConfig(), print, drops_log=True)
 
 
+@pytest.mark.parametrize(("directory", "warnings"), [("data", 1), ("before-1", 0)])
+def test_only_a_rollback_may_lack_the_last_settings(tmp_path: Path, directory: str, warnings: int) -> None:
+    (tmp_path / directory).mkdir()
+    replica = left(tmp_path / directory)
+    replica.directory.with_name("sidecar.toml").unlink()
+    assert ["the settings of the last run can't be read" in note for note in notes_on(replica)] == [True] * warnings
+
+
 def test_no_version_is_blamed_for_what_the_command_of_another_does(tmp_path: Path) -> None:
     (note,) = notes_on(left(tmp_path, version="two"))
     assert "the settings are those of another version" in note

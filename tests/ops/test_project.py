@@ -333,6 +333,7 @@ def test_a_hidden_link_on_the_way_makes_another_version(project: Path) -> None:
     [
         ("node .dist/server/index.mjs", ".dist/chunks/rules.mjs", True),
         ("uvicorn --app-dir=/srv/shop/web/.dist app:app", "web/.dist/app.py", True),
+        ("perl -I.build app.pl", ".build/App.pm", True),
         ("node .dist/index.mjs", ".dist/.cache/x", False),
         ("python app.idea ../x .", ".idea/workspace.xml", False),
     ],

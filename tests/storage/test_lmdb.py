@@ -312,3 +312,15 @@ def test_no_commit_succeeds_once_the_log_is_deleted(tmp_path: Path) -> None:
         (tmp_path / "log/data.mdb").unlink()
         with pytest.raises(StorageBroken, match="No such file"):
             store.commit([Persist(1, BALLOT, [(1, value(1))], 0)])
+
+
+@pytest.mark.parametrize("later", [1, 2])
+def test_no_commit_succeeds_once_the_log_is_overwritten_by_an_older_one(tmp_path: Path, later: int) -> None:
+    """LMDB has two meta pages, and uses them in turns."""
+    with closing(LmdbStore(tmp_path, IDENTITY)) as store:
+        old = (tmp_path / "log/data.mdb").read_bytes()
+        for slot in range(1, later + 1):
+            store.commit([Persist(slot, BALLOT, [(slot, value(slot))], 0)])
+        (tmp_path / "log/data.mdb").write_bytes(old)
+        with pytest.raises(StorageBroken, match="overwritten while in use"):
+            store.commit([Persist(3, BALLOT, [(3, value(3))], 0)])

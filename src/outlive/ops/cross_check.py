@@ -126,14 +126,17 @@ def _with_exceptions_of(run: RunConfig, last: SidecarConfig) -> SidecarConfig:
 def _last_config(replica: Stopped, version: str, run: RunConfig) -> SidecarConfig | None:
     """Return the settings that the replica last ran with; None if they allow no cross-check. Raises Misuse.
 
-    A `contract` service goes on from its own state. A `before-N` has no settings until it is run.
+    A `contract` service goes on from its own state. A `before-N` has no settings until it is run, but its snapshot was
+    checked before it was put there.
     """
     file = replica.directory.with_name("sidecar.toml")
+    if not file.exists() and (run.state == "contract" or file.match("before-*/*/*")):
+        return None
     try:
-        config = load_sidecar(file) if file.exists() else None
+        config = load_sidecar(file)
     except Misuse as error:  # its hints are for a file that the user wrote
         raise _NoSettings(f"the settings of the last run can't be read - {file}") from error
-    if config is None or config.state == run.state == "contract" or not config.app.place:
+    if config.state == run.state == "contract" or not config.app.place:
         return None
     if config.state == "contract":
         raise Misuse("it ran in state contract, and this run goes on from its export")

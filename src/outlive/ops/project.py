@@ -41,7 +41,8 @@ LINKED = frozenset({".venv", "venv", "node_modules"})
 ABSOLUTE = re.compile(r"(?<![\w.}-])(?<!:/)(?:/[\w.-]+)+")
 NOT_COMPARED = re.compile(r"(?:^|/)(?:\.[^/]*/|(?:[^/]+~|#[^/]+#|\.#[^/]+|\.[^/]+\.sw[o-p]|\.DS_Store)$)")
 """Found in the name of what lies in a hidden directory, and of an editor's backup, lock or swap file."""
-HIDDEN_NAME = re.compile(r"(?<![\w.-])\.[\w.-]+")
+HIDDEN_NAME = re.compile(r"(?:(?<![\w.-])|(?<= -\w))\.[\w.-]+")
+"""Also as the value of a short option, as in `perl -I.build`."""
 LEFT_OUT = re.compile(rf"\.git|{CACHE.pattern}")
 
 PTH_FILES = "lib/python*/*-packages/*.pth"

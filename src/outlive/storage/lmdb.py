@@ -14,7 +14,8 @@ fsync. Hence the rules:
   of which a second file, `commits`, keeps a lower bound, so that a log that fell back by a transaction is found.
 - A store that holds data is scanned in a child process before it is opened: see `verify`, which also tells what of the
   damage can be repaired. Damage that comes to light later ends the process; the next start scans again.
-- A commit fails unless its file is still the one that the next start would open. An fsync of a deleted file succeeds.
+- A commit fails unless its file holds the last one, and is the file that the next start would open. An fsync succeeds
+  on a deleted file too.
 - A failed commit fences the store for good: the kernel may have dropped the very pages that failed, so that a second
   fsync would succeed and prove nothing. A full disk or map is no exception, although LMDB keeps what it had: the
   driver refuses writes long before (`room`), and a restart finds the map larger than the file.
@@ -64,6 +65,7 @@ from outlive.storage.verify import verify_in_child
 from outlive.types import NO_BALLOT, NO_BASE, Ballot, Membership, Slot, Vote
 
 _NO_META = StoreMeta(NO_BALLOT, 0, NO_BALLOT, NO_BASE, 0, 0, 0, digest.EMPTY)
+_STOP_FIRST = "stop a replica before you move or restore its data"
 
 
 class _Open(NamedTuple):
@@ -93,6 +95,8 @@ class LmdbStore:
         self._file = self._path / DATA_NAME
         self._fault: StorageBroken | None = None
         self._meta = _NO_META
+        self._meta_record: bytes | None = None
+        """As it has to be in the file."""
         self._open_records: dict[Slot, _Open] = {}
         """Of every record above the chosen prefix; a window at most."""
         self.damaged: tuple[Slot, ...] = ()
@@ -147,7 +151,7 @@ class LmdbStore:
             data = txn.get(META_KEY)
             if data is None:
                 return
-            self._meta = decode_meta(self._tag, data)
+            self._meta, self._meta_record = decode_meta(self._tag, data), bytes(data)
             cursor = txn.cursor()
             cursor.set_range(slot_key(self._meta.chosen + 1))
             for key, record in cursor:
@@ -243,15 +247,18 @@ class LmdbStore:
         if membership:
             items.append((MEMBERSHIP_KEY, membership))
         with self._env.begin(write=True, buffers=True) as txn:
+            if txn.get(META_KEY) != self._meta_record:
+                raise StorageBroken(f"{self._file}: overwritten while in use", _STOP_FIRST)
             for slot in gone:
                 txn.delete(slot_key(slot))
             meta = meta._replace(chosen_digest=_trimmed(txn, meta, trim))
+            meta_record = encode_meta(self._tag, meta)
             # One call: each gives up the interpreter and has to get it back.
-            txn.cursor().putmulti([*items, (META_KEY, encode_meta(self._tag, meta))])
+            txn.cursor().putmulti([*items, (META_KEY, meta_record)])
         if not os.path.samestat(self._file.stat(), self._opened):
-            raise StorageBroken(f"{self._file}: replaced while in use", "stop a replica before you move its data")
+            raise StorageBroken(f"{self._file}: replaced while in use", _STOP_FIRST)
         self._counter.write(meta.commits)
-        self._meta = meta
+        self._meta, self._meta_record = meta, meta_record
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
