@@ -49,3 +49,10 @@ async def test_a_full_disk_does_not_make_a_copy_forget_it(tmp_path: Path, monkey
     monkeypatch.setattr(wrong_mark, "replace_file", no_room)
     WrongMark(tmp_path).set(2)
     assert WrongMark(tmp_path).at == HALF_BUILT
+
+
+def test_the_file_is_there_before_a_mark_is_needed(tmp_path: Path) -> None:
+    """A `contract` copy clears it before it serves. Later the disk may have no inode left."""
+    WrongMark(tmp_path).clear()
+    assert (tmp_path / "wrong").exists()
+    assert WrongMark(tmp_path).at == 0

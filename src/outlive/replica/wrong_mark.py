@@ -45,8 +45,10 @@ class WrongMark:
 
     def __init__(self, directory: Path) -> None:
         self._file = directory / FILE_NAME
-        self.at = self._kept = _read(self._file)
+        self.at = _read(self._file)
         """The first command after which the copy may differ; 0 if there is none."""
+        self._kept = self.at if self._file.exists() else None
+        """What the file says. Even `clear` creates it, so that a disk without a free inode can still take a mark."""
 
     def set(self, index: Index) -> None:
         """Move the mark to this command, unless it stands at an earlier one."""
