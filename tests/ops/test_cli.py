@@ -13,6 +13,7 @@ from tests.ops.conftest import Outlive
 
 import outlive as package
 from outlive.config import RunConfig, load_run
+from outlive.ops import cli
 from outlive.ops.rundir import RunDirectory
 
 
@@ -225,3 +226,13 @@ def test_the_reader_may_leave(home: Path) -> None:
         logs.stdout.close()
         assert logs.stderr.read() == ""
         assert logs.wait(10) == 1
+
+
+def test_a_file_that_vanishes_midway_is_named_in_one_line(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(cli, "_dispatch", lambda arguments: (tmp_path / "gone").read_text())
+    with pytest.raises(SystemExit, match="4"):
+        cli.main()
+    (line,) = capsys.readouterr().err.splitlines()
+    assert line.startswith(f"error: No such file or directory - {tmp_path / 'gone'} - ")

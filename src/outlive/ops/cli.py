@@ -13,7 +13,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from outlive.errors import Misuse, OutliveError
+from outlive.errors import Misuse, OutliveError, StorageBroken
 
 
 def main() -> None:
@@ -35,6 +35,10 @@ def main() -> None:
         # The reader of our output went away, as `head` does; the interpreter must not try to flush into the pipe again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         code = 1
+    except OSError as error:
+        if debug or error.filename is None:
+            raise
+        code = _tell(StorageBroken(f"{error.strerror} - {error.filename}", "check that path and its disk"))
     sys.exit(code)
 
 

@@ -60,6 +60,8 @@ class Resumption:
         """By name, the copies that had parted when this run began, and where."""
         self.unchecked = ""
         """The warning for a cross-check that came to no result."""
+        self.replays_other_version = False
+        """This version has taken over the log of another, by `--keep-log`."""
         self._run, self._directory, self._note, self._trust = run, directory, note, trust
         self._ignored = run.snapshot.ignore
 
@@ -71,6 +73,7 @@ class Resumption:
         self._directory.refuse_other_driver(cluster, driver, drops_log=is_deploy or self._trust == "snapshot")
         if not cluster.versions:
             return cluster
+        self.replays_other_version = is_other and keep_log
         self._spare_outvoted(cluster, is_deploy=is_deploy)
         if self._trust == "log":
             self._trust_log(cluster, is_deploy=is_deploy)

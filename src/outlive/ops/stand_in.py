@@ -33,7 +33,7 @@ from outlive.replica.cross_check import cross_check
 from outlive.replica.difference import gravest_differences
 from outlive.replica.drill import WORK, copied_errors, copied_log
 from outlive.replica.read_back import GIVEN_BACK, check_migration
-from outlive.replica.stand_in import DrillReport, StandIn, carry_out, not_taken_back
+from outlive.replica.stand_in import DrillReport, StandIn, carry_out, not_taken_back, what_happens
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Slot
 
@@ -100,9 +100,9 @@ async def _read_back(stand_in: StandIn, given: Snapshot, config: SidecarConfig, 
     lost = gravest_differences(given, back, stand_in.room(), config.snapshot.ignore)
     if not lost:
         return DrillReport("passed")
-    report = not_taken_back(lost[0], more=lost[1:])
     if given.manifest.version == config.version:
-        return report
+        return not_taken_back(lost[0], more=lost[1:])
+    report = DrillReport("failed", f"a start from a snapshot {what_happens(lost)}", lost[0])  # it may be a migration
     if config.state == "contract" or (config.app.home is None and living_path(work.parents[2], given.service())):
         return report  # a second copy might write into the living one's files
     return await check_migration(stand_in, given, back, report)

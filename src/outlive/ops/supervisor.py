@@ -289,6 +289,7 @@ class Supervisor:
             "keeps_failing": child.failures >= FAILURES_NAMED and child.state != "stopped",
             "differed": self._resumption.differed.get(name, ""),
             "unchecked": self._resumption.unchecked,
+            "replays_other_version": self._resumption.replays_other_version,
         }
         if child.state != "running":
             row |= {"state": child.state, "role": None, "app_pid": None, "lost_directory": child.lost_directory}

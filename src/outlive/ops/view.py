@@ -83,6 +83,10 @@ OUTVOTED_HINT = (
     "it has been restored since; if the others had been restored too, the export may leave state out, so look at"
     " what that request did"
 )
+AFTER_KEEP_LOG = (
+    "if the refusals began with this run's --keep-log, the new code answers old requests differently: reads show that,"
+    " and a drop accepts it; to undo it, first run the old code with --keep-log"
+)
 NO_DRILL = "no replica has finished a restore drill since its last start: one begins after two new snapshots"
 NOBODY_RESTORED = "no copy serves: if a new version can't take the old one's state, run the old one again"
 NOBODY_EXECUTES = "the service is not up at any replica: if that lasts, the leader's log says why"
@@ -192,6 +196,8 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     """What an operator has to see to, each in a line."""
     refused = {row["writes_refused"]: None for row in rows if row.get("writes_refused")}
     lines = [f"writes are refused: {why}" for why in refused]
+    if refused and any(row.get("replays_other_version") for row in rows) and not snapshots_may_lack_state(rows):
+        lines.append(AFTER_KEEP_LOG)
     lines += [f"{row['name']} can't go on: {_obstacle(row, rows)}" for row in rows if row.get("undecided")]
     for row in rows:
         if "starts" not in row:  # a supervisor knows better who is down

@@ -557,13 +557,18 @@ def _worse(outcomes: Mapping[Index, Outcome], living: Mapping[Index, Outcome]) -
 def not_taken_back(lost: Difference, snapshot: str = "a snapshot", *, more: Sequence[Difference] = ()) -> DrillReport:
     """Return the report on a service that gives out another state than it was given, here and in `more` places."""
     flag = f"--snapshot-ignore {shlex.quote(lost.pattern)}"
-    what = summary([lost, *more], _what_happens)
+    what = what_happens([lost, *more])
     what += "; it is compared byte by byte, so its order must not vary" if lost.is_in_bytes else ""
     what += f"; {lost.cause}" if lost.cause == STORED_OTHERWISE else ""
     return DrillReport("failed", f"a start from {snapshot} {what} ({MEND}, add {flag})", lost)
 
 
-def _what_happens(place: Difference) -> str:
+def what_happens(places: Sequence[Difference]) -> str:
+    """Say what a start does to these places, as in "loses /tags; adds /format"."""
+    return summary(places, _what_happens_to)
+
+
+def _what_happens_to(place: Difference) -> str:
     if place.is_one_sided:
         return f"loses {place.where}" if place.only_in == "one" else f"adds {place.where}"
     return f"changes {place}"
