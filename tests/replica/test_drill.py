@@ -250,7 +250,7 @@ async def test_a_drill_that_ends_badly_is_told_and_keeps_the_log(alone: Cluster,
         await alone.goes_on(2 * DISTANCE)
         await until(lambda: one.seen)
         await alone.goes_on(limits.DRILL_CHECKPOINTS * DISTANCE)
-        await until(lambda: len(one.seen) == 2)
+        await until(lambda: len(one.seen) == 2 and one.drill.statistics().compared == one.seen[1][0][0])
     told, *again = [line for line in logs if line["log_level"] == "error"]
     assert len(again) == (report is PARTED), "each parting stops writes anew"
     assert told["event"].endswith("the log is kept")
