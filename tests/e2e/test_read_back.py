@@ -11,10 +11,13 @@ from pathlib import Path
 
 import psutil
 import pytest
+from msgspec.structs import replace
 from tests.e2e.harness import Client, Cluster, Clusters, PersistentClient, eventually
 from tests.ops.test_drill import NOTES, ROWS
 
+from outlive.config import load_sidecar
 from outlive.replica.restore import LACKS_STATE, UNCONFIRMED
+from outlive.strict_toml import dump
 
 pytestmark = pytest.mark.slow
 
@@ -261,7 +264,9 @@ def test_a_migration_does_not_hide_a_read_that_has_changed(clusters: Clusters) -
             assert client.ask("GET", "/last").status == 200
     write_and_stop(cluster)
     for settings in cluster.data_dir.glob("r?/sidecar.toml"):
-        settings.unlink()  # so there is no cross-check, as on servers: it would refuse this deploy
+        # So there is no cross-check, as on servers: it would refuse this deploy.
+        last = load_sidecar(settings)
+        settings.write_text(dump(replace(last, app=replace(last.app, place=None, template=None, protected=None))))
     cluster = clusters.start([*NOTES, "--forget"], "--snapshot", "http")
     (line, *_) = (line for line in cluster.log().splitlines() if UNCONFIRMED in line)
     assert "changes GET /last, its answer" in line

@@ -291,6 +291,7 @@ async def test_a_refusal_has_to_keep_its_status(drilled: Drilled, statuses: list
 
     drilled.service.answer, drilled.errors = refuse_10, {10: 409}
     assert (await drilled.report([number for number in ALL if number != 10])).result == result
+    assert (await drilled.report(ALL[20:])).result == "parted", "it explains no difference in the state"
 
 
 async def test_early_hints_are_not_taken_for_the_answer_to_an_export_or_a_restore(drilled: Drilled) -> None:

@@ -126,8 +126,7 @@ def _with_exceptions_of(run: RunConfig, last: SidecarConfig) -> SidecarConfig:
 def _last_config(replica: Stopped, version: str, run: RunConfig) -> SidecarConfig | None:
     """Return the settings that the replica last ran with; None if they allow no cross-check. Raises Misuse.
 
-    A `contract` service goes on from its own state. A `before-N` has no settings until it is run, but its snapshot was
-    checked before it was put there.
+    A `contract` service goes on from its own state. A `before-N` has no settings until it is run.
     """
     file = replica.directory.with_name("sidecar.toml")
     if not file.exists() and (run.state == "contract" or file.match("before-*/*/*")):

@@ -154,7 +154,7 @@ class _Check(NamedTuple):
         places = stand_in.all_between(replay.state, end)
         if not places:
             return ""
-        if stand_in.misanswered(replay, living, log):
+        if stand_in.misexecuted(replay, living, log):
             raise Misbehaviour(f"it differs in {places[0]}, but the replay also gave other answers than the copies")
         again, restored = await replay_without(replay.left_out), await stand_in.carry_on(end)
         by_chance = {*map(str, stand_in.all_between(replay.state, again.state))}

@@ -218,6 +218,13 @@ class StandIn:
                 found[index] = Difference(request_line(command.head), ANSWER, MISSING_STATE)
         return {index: place for index, place in found.items() if not any(map(place.is_within, self._ignored))}
 
+    def misexecuted(
+        self, replay: Replay, living: Mapping[Index, Outcome], log: Sequence[Delivered]
+    ) -> dict[Index, Difference]:
+        """Return those of them that succeeded on either side. Two refusals don't explain that states differ."""
+        wrong = self.misanswered(replay, living, log)
+        return {at: place for at, place in wrong.items() if min(living[at].status, replay.outcomes[at].status) < 400}
+
     def digests(self, one: Outcome, other: Outcome) -> tuple[bytes, bytes]:
         """Return what is compared of two answers. Their fields count only if all else is the same.
 
@@ -431,7 +438,7 @@ async def _compared(
     replay_without = functools.partial(stand_in.carry_on, start, log, end)
     replay = await like_living(replay_without, living, lambda state: stand_in.between(state, end))
     parted = stand_in.between(replay.state, end)
-    misanswered = functools.partial(stand_in.misanswered, living=living, log=log)
+    misanswered = functools.partial(stand_in.misexecuted if parted else stand_in.misanswered, living=living, log=log)
     wrong_write = functools.partial(_wrong_write, replay, replay_without, living, misanswered)
     let_through = _let_through(replay, living, log)
     if not parted:
