@@ -438,7 +438,16 @@ def test_a_place_whose_name_is_no_text_can_be_reported(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "odd", [b"[" * 700 + b"]" * 700, b'{"]":' * 5000 + b'"\\""' + b"}" * 5000, b"9" * 5000, b'"caf\xe9"'], ids=len
+    "odd",
+    [
+        b"[" * 700 + b"]" * 700,
+        b'{"]":' * 5000 + b'"\\""' + b"}" * 5000,
+        b"9" * 5000,
+        b"1e1000000",
+        b"1e" + b"9" * 30,
+        b'"caf\xe9"',
+    ],
+    ids=len,
 )
 def test_nothing_that_a_client_stores_hides_the_places_that_differ(tmp_path: Path, odd: bytes) -> None:
     states = (b'{"doc": %b, "same": %b, "seen": %d}' % (doc, odd, number) for number, doc in enumerate((odd, b"1")))

@@ -23,7 +23,7 @@ import sqlite3
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
-from decimal import Context, Decimal
+from decimal import MAX_EMAX, MIN_EMIN, Context, Decimal
 from pathlib import Path
 from typing import Any, Literal
 
@@ -78,6 +78,7 @@ _STRING_OR_BRACKET = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[][{}]', re.DOTALL)
 _DEPTH_STEPS = {"[": 1, "{": 1, "]": -1, "}": -1}
 _DEPTH_MAX = 100
 _DIGITS_MAX = 300
+_EXPONENT_CHARACTERS_MAX = 8
 _PLACE_END_CHARACTERS = 250
 """Of a longer place only so much of both ends is kept. It gets into /status, and clients choose the keys."""
 _BETWEEN_WORDS = re.compile(rb"[\s\"',;=<>{}\[\]]+")
@@ -411,7 +412,9 @@ def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 def _exact(number: str) -> int | float | str:
     """Keep as text what has more digits than a float, or a restore that loses them would pass."""
-    exact = Decimal(number).normalize(Context(prec=len(number)))
+    if len(number.lower().partition("e")[2]) > _EXPONENT_CHARACTERS_MAX:
+        return _as_text(number)
+    exact = Decimal(number).normalize(Context(prec=len(number), Emax=MAX_EMAX, Emin=MIN_EMIN))
     if exact.adjusted() < _DIGITS_MAX and exact == exact.to_integral_value():
         return int(exact)  # above 2**53, a float would not equal the same number without a point
     return float(number) if Decimal(repr(float(number))) == exact else _as_text(exact)
