@@ -343,3 +343,20 @@ def test_a_hidden_directory_counts_if_the_command_names_it(
 ) -> None:
     write(project, file)
     assert (file in Project(project, large=False).copy(project.parent / "copy", command.split())) == counts
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ("--db=../shop/store/db", "--db=/place/store/db"),
+        ("sqlite:///../shop/db", "sqlite:////place/db"),
+        ("../bin/py app.py http://example.org/api/", "/srv/www/bin/py app.py http://example.org/api/"),
+        ("../templates/", "/srv/www/templates/"),
+        ("../a:../../b", "/srv/www/a:/srv/b"),
+        ("--cache=../cache", "--cache=../cache"),
+        ("cd web && node ../shop/server.js", "cd web && node ../shop/server.js"),
+        ("/srv/www/shop@shared/x", "/srv/www/shop@shared/x"),
+    ],
+)
+def test_only_the_paths_in_a_text_are_changed(given: str, expected: str) -> None:
+    assert moved(given, Path("/srv/www/shop"), "/place") == expected

@@ -39,6 +39,7 @@ WORK = "work"
 """A replica's working copy of replicated files, beside the place of its service."""
 LINKED = frozenset({".venv", "venv", "node_modules"})
 ABSOLUTE = re.compile(r"(?<![\w.}-])(?<!:/)(?:/[\w.-]+)+")
+CLIMBING = re.compile(r"(?:(?<![\w./}-])|(?<=:///))\.\.(?=/)(?:/+[\w.-]+)*")
 NOT_COMPARED = re.compile(r"(?:^|/)(?:\.[^/]*/|(?:[^/]+~|#[^/]+#|\.#[^/]+|\.[^/]+\.sw[o-p]|\.DS_Store)$)")
 """Found in the name of what lies in a hidden directory, and of an editor's backup, lock or swap file."""
 HIDDEN_NAME = re.compile(r"(?:(?<![\w.-])|(?<= -\w))\.[\w.-]+")
@@ -294,13 +295,23 @@ def moved(text: str, root: Path, place: str) -> str:
     """
     if re.match("-[A-Za-z]/", text):  # a short option, and its value without a space
         return text[:2] + moved(text[2:], root, place)
-    if text.startswith("../"):
-        text = os.path.normpath(root / text)  # it may come back in
+    text = CLIMBING.sub(lambda path: _made_whole(path, root), text)
     if root.is_relative_to(Path.home()) and root != Path.home():  # the shell leaves `--db=~/...` to the service
         from_home = re.escape(f"~/{root.relative_to(Path.home())}")
         text = re.sub(rf"(?<![\w/.-]){from_home}(?![\w.-])", lambda _: str(root), text)
     text = ABSOLUTE.sub(lambda path: _without_link(path[0], root), text)
-    return re.sub(rf"(?<![\w.-])(?<!:/){re.escape(str(root))}(?![\w.-])", lambda _: place, text)
+    return re.sub(rf"(?<![\w.-])(?<!:/){re.escape(str(root))}(?![\w.@+-])", lambda _: place, text)
+
+
+def _made_whole(path: re.Match[str], root: Path) -> str:
+    """Return a path that starts with `..` as an absolute one, if it comes back in, or if its text starts that way.
+
+    Any other may be meant from another directory, and so may all after a shell's `cd`.
+    """
+    whole, before = os.path.normpath(root / path[0]), path.string[: path.start()]
+    is_listed = not before or (before.startswith("../") and before.endswith(":"))
+    comes_back = "cd " not in before and below(whole, str(root)) is not None
+    return whole if is_listed or comes_back else path[0]
 
 
 def _without_link(path: str, root: Path) -> str:

@@ -131,7 +131,7 @@ class Applier:
         self.executions = 0
         """Calls made to the service since this process began; replays count."""
         self.holds = 0
-        """Readers that must not see a write under way, and a last checkpoint. No command is taken meanwhile."""
+        """Readers that must not see a write under way, a last checkpoint, a stand-in's end. No command is taken now."""
         self.until: Index = FOR_EVER
         """No command after this one is taken: the service has to show that it outlives those before."""
         self.alone_until: Index = 0

@@ -226,7 +226,7 @@ class Recovery:
 
         `failing` acts in its own task, so what it has done stands even if an earlier row holds too. `_distrust_index`
         has the two exceptions to that distrust. Nothing is awaited between `_why_not_replay` and here, or a trouble
-        of the new service could be thrown away with those of the old one.
+        of the new service could be thrown away with those of the old one. The other tasks end only by raising.
         """
         while not self._troubles.empty():
             self._troubles.get_nowait()  # it was about the service that is gone
