@@ -5,11 +5,14 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from tests.replica.alone import Copy
 from tests.replica.parts import no_room, until
+from tests.replica.test_starter import saves_its_index
 
 from outlive import limits
 from outlive.durable import replace_file
 from outlive.replica import wrong_mark
+from outlive.replica.majority import Trouble
 from outlive.replica.wrong_mark import HALF_BUILT, WrongMark, mark_stopped
 
 
@@ -56,3 +59,32 @@ def test_the_file_is_there_before_a_mark_is_needed(tmp_path: Path) -> None:
     WrongMark(tmp_path).clear()
     assert (tmp_path / "wrong").exists()
     assert WrongMark(tmp_path).at == 0
+
+
+@pytest.mark.parametrize(
+    ("status", "serves", "can_be_emptied", "is_emptied"),
+    [
+        (200, True, True, True),
+        (404, True, True, True),
+        (503, True, True, False),
+        (200, False, True, False),
+        (200, True, False, False),
+    ],
+)
+async def test_a_wrong_answer_that_stored_no_index_counts_against_what_was_stored_before(
+    status: int, serves: bool, can_be_emptied: bool, is_emptied: bool
+) -> None:
+    """The service has stored command 1, and is outvoted at 2."""
+    copy = Copy("contract")
+    copy.tiny.answer, copy.recovery.starter.can_be_emptied = saves_its_index(copy), lambda: can_be_emptied
+    copy.run()
+    copy.deliver(1)
+    if serves:
+        await copy.ready(1)
+    else:
+        copy.applier.holds = 1
+        await until(lambda: copy.recovery.state == "replaying")
+    copy.majority.on_rebuild(Trouble(2, "the body", blame="copy", status=status))
+    mark = copy.majority.wrong.at
+    await copy.close()
+    assert mark == (1 if is_emptied else 2)

@@ -31,6 +31,7 @@ import structlog
 from outlive import limits
 from outlive.errors import LogsDiffer
 from outlive.ordering import Ordering
+from outlive.replica.answers import is_lasting_refusal
 from outlive.replica.apply import Applier
 from outlive.replica.broken_off import BAD_UPSTREAM, broken_off
 from outlive.replica.calls import CallFailed, Fate
@@ -553,9 +554,19 @@ class Recovery:
 
     def _on_difference(self, trouble: Trouble) -> None:
         if self._mode == "contract":
-            self._majority.wrong.set(trouble.at)
+            self._majority.wrong.set(1 if self._shows_older_damage(trouble) else trouble.at)
         if self._troubles.empty():
             self._troubles.put_nowait(trouble)
+
+    def _shows_older_damage(self, trouble: Trouble) -> bool:
+        """Say whether a `contract` service has to be emptied, even if it has stored no index for its wrong answer.
+
+        Restarted on the same files, it would give that answer again, and stop all writes. A replay shows nothing:
+        there all copies may differ from an old answer, and none would be left that holds the state.
+        """
+        tells_of_state = trouble.status < 400 or is_lasting_refusal(trouble.status)
+        is_outvoted = trouble.blame == "copy" and self._state in ("ready", "lagging")
+        return is_outvoted and tells_of_state and self.starter.can_be_emptied()
 
     def _enter(self, state: State) -> None:
         self._state = state
