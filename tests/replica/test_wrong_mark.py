@@ -71,7 +71,7 @@ def test_the_file_is_there_before_a_mark_is_needed(tmp_path: Path) -> None:
         (200, True, False, False),
     ],
 )
-async def test_a_wrong_answer_that_stored_no_index_counts_against_what_was_stored_before(
+async def test_a_second_wrong_answer_that_stored_no_index_counts_against_what_was_stored_before(
     status: int, serves: bool, can_be_emptied: bool, is_emptied: bool
 ) -> None:
     """The service has stored command 1, and is outvoted at 2."""
@@ -79,12 +79,16 @@ async def test_a_wrong_answer_that_stored_no_index_counts_against_what_was_store
     copy.tiny.answer, copy.recovery.starter.can_be_emptied = saves_its_index(copy), lambda: can_be_emptied
     copy.run()
     copy.deliver(1)
-    if serves:
-        await copy.ready(1)
-    else:
-        copy.applier.holds = 1
-        await until(lambda: copy.recovery.state == "replaying")
-    copy.majority.on_rebuild(Trouble(2, "the body", blame="copy", status=status))
-    mark = copy.majority.wrong.at
+    trouble = Trouble(2, "the body", blame="copy", status=status)
+    await copy.ready(1)
+    copy.applier.holds = 1  # so the next start stays in its replay
+    copy.deliver(2)
+    copy.majority.on_rebuild(trouble if serves else Trouble(2, "any other reason"))
+    first_mark = copy.majority.wrong.at
+    await until(lambda: copy.recovery.state == "replaying")
+    copy.majority.on_rebuild(trouble)
+    second_mark, copy.recovery.why_rebuilt = copy.majority.wrong.at, ""
+    await until(lambda: copy.recovery.why_rebuilt)
     await copy.close()
-    assert mark == (1 if is_emptied else 2)
+    assert (first_mark, second_mark) == (2, 1 if is_emptied else 2)
+    assert copy.majority.rebuilds_failed == (serves and not is_emptied)

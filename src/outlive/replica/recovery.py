@@ -100,6 +100,8 @@ class Recovery:
         self._awake_at = self._loop.time()
         """When the event loop was last seen to turn; a gap means that the process was paused or starved."""
         self._troubles: asyncio.Queue[Trouble] = asyncio.Queue(maxsize=1)
+        self._outvoted_at: Index = 0
+        """The command for which a `contract` copy has left service; 0 once it is ready again."""
         self._rebuilds = Rebuilds(self._majority)
         self._inquest = Inquest(applier, pool)
         if restorer is not None:
@@ -306,7 +308,7 @@ class Recovery:
                 await asyncio.sleep(limits.ANSWERS_BEAT_SECONDS)
                 continue
             self._rebuilds.reset()
-            self.why_rebuilt = ""
+            self.why_rebuilt, self._outvoted_at = "", 0
             self._majority.last_call.is_kept = False
             if self._restorer is not None:
                 self._restorer.note_ready(self._majority.agreement.excuses)
@@ -554,19 +556,25 @@ class Recovery:
 
     def _on_difference(self, trouble: Trouble) -> None:
         if self._mode == "contract":
-            self._majority.wrong.set(1 if self._shows_older_damage(trouble) else trouble.at)
+            self._majority.wrong.set(trouble.at)
+            self._empty_if_damaged(trouble)
         if self._troubles.empty():
             self._troubles.put_nowait(trouble)
 
-    def _shows_older_damage(self, trouble: Trouble) -> bool:
-        """Say whether a `contract` service has to be emptied, even if it has stored no index for its wrong answer.
+    def _empty_if_damaged(self, trouble: Trouble) -> None:
+        """Have a `contract` service emptied that was outvoted while it served, and again there after a restart.
 
-        Restarted on the same files, it would give that answer again, and stop all writes. A replay shows nothing:
-        there all copies may differ from an old answer, and none would be left that holds the state.
+        It has stored no index for that answer, so it kept its files, and they are the likely cause. A replay alone
+        shows nothing: there all copies may differ from an old answer, and none would be left that holds the state.
         """
-        tells_of_state = trouble.status < 400 or is_lasting_refusal(trouble.status)
-        is_outvoted = trouble.blame == "copy" and self._state in ("ready", "lagging")
-        return is_outvoted and tells_of_state and self.starter.can_be_emptied()
+        if trouble.blame != "copy" or not (trouble.status < 400 or is_lasting_refusal(trouble.status)):
+            return
+        if self._state in ("ready", "lagging"):
+            self._outvoted_at = trouble.at
+        elif self._outvoted_at == trouble.at and self.starter.has_kept_state and self.starter.can_be_emptied():
+            self._outvoted_at = 0
+            self._majority.wrong.set(1)
+            self._rebuilds.reset()  # that restart was no rebuild, and a second difference would stop all writes
 
     def _enter(self, state: State) -> None:
         self._state = state

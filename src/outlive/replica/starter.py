@@ -88,6 +88,8 @@ class Starter:
         """It is a stand-in for a `contract` service, which may find the living copy's state and must not replace it."""
         self.can_be_emptied: Callable[[], bool] = lambda: False
         """Whether a `contract` service can begin anew without an operator."""
+        self.has_kept_state = False
+        """The present service went on from its own state."""
         self.why_not_empty = ""
         """Says so while a `contract` service has to begin anew and does not. Only an operator can help."""
         self._choosing = True
@@ -163,6 +165,7 @@ class Starter:
         while not self._is_wrong(last, known):
             self._majority.mark_sound_until(last)  # the service has not kept what was in doubt
             if self._applier.assume_applied(last):
+                self.has_kept_state = True
                 return True
             await asyncio.sleep(0)
         await self._rebuild(snapshot)
@@ -237,6 +240,7 @@ class Starter:
         # If this is broken off, the index that a service tells means nothing. In other modes the mark stays: a later
         # run in `contract` would find this run's files with index 0, and execute every write a second time.
         self._majority.wrong.set(HALF_BUILT)
+        self.has_kept_state = False
         if snapshot is not None and self._restorer is not None:
             await self._start_with(snapshot, self._restorer)
         elif self._mode == "contract":
