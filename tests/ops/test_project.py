@@ -353,6 +353,7 @@ def test_a_hidden_directory_counts_if_the_command_names_it(
         ("../bin/py app.py http://example.org/api/", "/srv/www/bin/py app.py http://example.org/api/"),
         ("../templates/", "/srv/www/templates/"),
         ("../a:../../b", "/srv/www/a:/srv/b"),
+        ("../shop/data/.{port}.db", "/place/data/.{port}.db"),
         ("--cache=../cache", "--cache=../cache"),
         ("cd web && node ../shop/server.js", "cd web && node ../shop/server.js"),
         ("/srv/www/shop@shared/x", "/srv/www/shop@shared/x"),

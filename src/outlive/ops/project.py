@@ -39,7 +39,7 @@ WORK = "work"
 """A replica's working copy of replicated files, beside the place of its service."""
 LINKED = frozenset({".venv", "venv", "node_modules"})
 ABSOLUTE = re.compile(r"(?<![\w.}-])(?<!:/)(?:/[\w.-]+)+")
-CLIMBING = re.compile(r"(?:(?<![\w./}-])|(?<=:///))\.\.(?=/)(?:/+[\w.-]+)*")
+CLIMBING = re.compile(r"(?:(?<![\w./}-])|(?<=:///))\.\.(?=/)(?:/+[^\s/:;,?&|<>'\"]+)*")
 NOT_COMPARED = re.compile(r"(?:^|/)(?:\.[^/]*/|(?:[^/]+~|#[^/]+#|\.#[^/]+|\.[^/]+\.sw[o-p]|\.DS_Store)$)")
 """Found in the name of what lies in a hidden directory, and of an editor's backup, lock or swap file."""
 HIDDEN_NAME = re.compile(r"(?:(?<![\w.-])|(?<= -\w))\.[\w.-]+")
@@ -306,11 +306,11 @@ def moved(text: str, root: Path, place: str) -> str:
 def _made_whole(path: re.Match[str], root: Path) -> str:
     """Return a path that starts with `..` as an absolute one, if it comes back in, or if its text starts that way.
 
-    Any other may be meant from another directory, and so may all after a shell's `cd`.
+    Any other may be meant from another directory, and so may the later words of a shell's command.
     """
     whole, before = os.path.normpath(root / path[0]), path.string[: path.start()]
     is_listed = not before or (before.startswith("../") and before.endswith(":"))
-    comes_back = "cd " not in before and below(whole, str(root)) is not None
+    comes_back = not re.search(r"\s", before) and below(whole, str(root)) is not None
     return whole if is_listed or comes_back else path[0]
 
 
