@@ -118,12 +118,12 @@ def test_another_version_of_the_service_is_admitted_while_nothing_was_asked(tmp_
     store = LmdbStore(directory.replica("r1") / "data", Identity(cluster.cluster, ReplicaId(1), 1, cluster.consensus))
     store.commit([Persist(1, BALLOT, [(1, value(1))], 1)])
     store.close()
-    with pytest.raises(IdentityRefused, match=r"written by `two`, and what was asked since \(commands: 1\)"):
+    with pytest.raises(IdentityRefused, match=r"last used with `two`, and what was asked since \(commands: 1\)"):
         directory.admit(cluster, one)
     assert directory.known_cluster() == cluster
     either = directory.admit(cluster, one, keep_log=True)
     assert either.versions == [one]
-    with pytest.raises(IdentityRefused, match="written by `one`"):
+    with pytest.raises(IdentityRefused, match="last used with `one`"):
         directory.admit(either, two)  # nobody has said that it knows what the other one was asked
     directory.remember(cluster)
     data = directory.replica("r1") / "data"

@@ -34,7 +34,7 @@ BEFORE = Version(["python", "my app.py"], {"my app.py": "1", "b": "1", "c": "1"}
 @pytest.mark.parametrize(
     ("now", "change"),
     [
-        (Version(["node", "app.js"], {}), "the log here was written by `python 'my app.py'`"),
+        (Version(["node", "app.js"], {}), "the log here was last used with `python 'my app.py'`"),
         (Version(BEFORE.command, BEFORE.files | {"b": "2"}), "b changed since the log here was last used"),
         (Version(BEFORE.command, BEFORE.files | {"a": "1"}), "a (new) changed since the log here was last used"),
         (Version(BEFORE.command, {"my app.py": "1"}), "b (gone), c (gone) changed since the log here was last used"),

@@ -25,9 +25,9 @@ from outlive.replica.stand_in import DrillReport
 
 JOB: drill.Job = "cross-check"
 SECONDS_MAX = 30.0
-"""So long a restart waits for the check if a drill has tried the same export. Then it goes on with a warning."""
+"""So long a restart waits for the check if the log starts at a tried snapshot. Then it goes on with a warning."""
 UNTRIED_SECONDS_MAX = 300.0
-"""The same for a deploy, or if no drill has. A service that starts slowly would otherwise never be checked."""
+"""The same for a deploy, or if it does not. A service that starts slowly would otherwise never be checked."""
 STILL_CHECKING = (
     "still checking, for up to {:g} s in all: what the export forgets would be lost"
     " - to go on without the check, press Ctrl-C and set snapshot.drill = false for one run"
