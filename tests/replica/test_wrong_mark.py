@@ -92,3 +92,20 @@ async def test_a_second_wrong_answer_that_stored_no_index_counts_against_what_wa
     await copy.close()
     assert (first_mark, second_mark) == (2, 1 if is_emptied else 2)
     assert copy.majority.rebuilds_failed == (serves and not is_emptied)
+
+
+async def test_damage_may_show_at_an_earlier_refusal_after_the_restart() -> None:
+    """Command 2 was refused and stored no index, so it is sent again before 3."""
+    copy = Copy("contract")
+    copy.tiny.answer, copy.recovery.starter.can_be_emptied = saves_its_index(copy), lambda: True
+    copy.run()
+    copy.deliver(1)
+    await copy.ready(1)
+    copy.applier.holds = 1
+    copy.deliver(2)
+    copy.majority.on_rebuild(Trouble(3, "the status", blame="copy", status=404))
+    await until(lambda: copy.recovery.state == "replaying")
+    copy.majority.on_rebuild(Trouble(2, "the status", blame="copy", status=404))
+    mark = copy.majority.wrong.at
+    await copy.close()
+    assert mark == 1

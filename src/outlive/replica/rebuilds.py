@@ -40,7 +40,7 @@ class Rebuilds:
         self.reset()
 
     def reset(self) -> None:
-        """The copy is ready, so earlier differences are not held against it."""
+        """Hold no earlier difference against the copy: it is ready, or its damaged files are about to go."""
         self.pause = 0.0
         """Seconds between the next start of the service and its first command."""
         self._failing_since = 0.0

@@ -6,12 +6,13 @@ cluster answered before is then in it (`_catch_up` has all conditions). When the
 can't be told, or a peer's snapshot leads further than the log, the cycle begins again; there is no re-delivery into a
 service of which it is not known how far it got.
 
-Five parts keep count of cycles that come to nothing:
+Six parts keep count of cycles that come to nothing:
 
     `Recheck`       the starts after a difference; it may keep the next difference from `Rebuilds`
     `Rebuilds`      differences in a row, and the time that a service gets to load
     `Inquest`       ends soon after the same commands
     `Restorer`      starts from one snapshot; it begins anew wherever `_reset_restore_counts` is called
+    `_outvoted_at`  the one restart that a `contract` copy gets on its own files, before they are emptied
     the service     the pause before its next start; it does not grow after `_blame_request`
 
 Readiness also ends while the copy lags too far behind, so that clients are not made to wait for it; the cluster does
@@ -46,6 +47,7 @@ from outlive.replica.restore import Restorer
 from outlive.replica.service import Service
 from outlive.replica.starter import Interrupted, Starter, StateMode
 from outlive.replica.upstream import Upstream
+from outlive.replica.wrong_mark import FROM_THE_START
 from outlive.types import Index, Slot
 
 log = structlog.get_logger(room="replica")
@@ -562,18 +564,19 @@ class Recovery:
             self._troubles.put_nowait(trouble)
 
     def _empty_if_damaged(self, trouble: Trouble) -> None:
-        """Have a `contract` service emptied that was outvoted while it served, and again there after a restart.
+        """Have a `contract` service emptied that was outvoted while it served, and differs again after a restart.
 
         It has stored no index for that answer, so it kept its files, and they are the likely cause. A replay alone
         shows nothing: there all copies may differ from an old answer, and none would be left that holds the state.
+        The second difference may come earlier than the first, since refusals without an index are sent again.
         """
         if trouble.blame != "copy" or not (trouble.status < 400 or is_lasting_refusal(trouble.status)):
             return
         if self._state in ("ready", "lagging"):
             self._outvoted_at = trouble.at
-        elif self._outvoted_at == trouble.at and self.starter.has_kept_state and self.starter.can_be_emptied():
+        elif trouble.at <= self._outvoted_at and self.starter.has_kept_state and self.starter.can_be_emptied():
             self._outvoted_at = 0
-            self._majority.wrong.set(1)
+            self._majority.wrong.set(FROM_THE_START)
             self._rebuilds.reset()  # that restart was no rebuild, and a second difference would stop all writes
 
     def _enter(self, state: State) -> None:

@@ -33,7 +33,7 @@ from outlive.replica.notes import Cause
 from outlive.replica.restore import PassedOver, RestoreFailed, Restorer
 from outlive.replica.service import Service
 from outlive.replica.upstream import Upstream
-from outlive.replica.wrong_mark import HALF_BUILT
+from outlive.replica.wrong_mark import FROM_THE_START, HALF_BUILT
 from outlive.storage.snapshots import Snapshot
 from outlive.types import Index, Outcome, Slot
 
@@ -166,6 +166,7 @@ class Starter:
             self._majority.mark_sound_until(last)  # the service has not kept what was in doubt
             if self._applier.assume_applied(last):
                 self.has_kept_state = True
+                log.info("the service goes on from its own state", last_index=last)
                 return True
             await asyncio.sleep(0)
         await self._rebuild(snapshot)
@@ -212,7 +213,7 @@ class Starter:
         """No copy has executed more than a later barrier tells. It would be believed once the log had grown so far."""
         if barrier >= self._ordering.base.slot and (end := self._ordering.base_at(barrier).index) < last:
             log.error("the service is ahead of the log", last_index=last, log_end=end, hint=ANOTHER_LOG)
-            self._majority.wrong.set(1)
+            self._majority.wrong.set(FROM_THE_START)
 
     def _suspect_interrupted(self, last: Index) -> None:
         """Have an interrupted command looked into, unless the service has it and is believed: it will get it again."""

@@ -7,7 +7,7 @@ sidecar.
     set when                                                        by
     the copy differs, or holds a command that is set aside          `Recovery._on_difference`, `Majority._on_ruled`
     it has differed, and the rebuild does not follow at once        `Agreement.on_wrong_past`
-    it differs again on the files that it has kept: command 1       `Recovery._empty_if_damaged`
+    it differs again on the files that it has kept                  `Recovery._empty_if_damaged`
     it gives no answer where a peer did                             `Recovery._distrust_index`
     it gets, or may have got, a command that has failed at peers    `Majority._on_failed_elsewhere`
     a failure of its own can't reach the disk                       `Majority._prepare_for_crash`
@@ -37,6 +37,8 @@ from outlive.types import Index
 log = structlog.get_logger(room="replica")
 
 FILE_NAME = "wrong"
+FROM_THE_START: Index = 1
+"""Nothing that the service has stored is believed, so the next start empties its directories."""
 HALF_BUILT: Index = -1
 """In place of a command: the state is being exchanged, was moved away, or is left by a run in another mode."""
 
