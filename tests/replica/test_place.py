@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -34,7 +35,7 @@ def test_what_a_life_left_is_there_only_where_the_service_keeps_its_state(
     (tmp_path / "r1" / "place" / "app.py").write_text("changed")
     place.prepare()
     found = {str(path.relative_to(tmp_path / "r1")) for path in (tmp_path / "r1").rglob("*")}
-    files = {"place", "place/app.py", "place/empty", "place/link", "app"}
+    files = {"place", "place.made", "place/app.py", "place/empty", "place/link", "app"}
     assert found == (files | {"place/todo.db", "app/todo.db"} if lasting else files)
     assert (tmp_path / "r1" / "place" / "link").read_text() == ("changed" if lasting else "code")
     assert (project / "app.py").read_text() == "code"
@@ -123,4 +124,15 @@ def test_an_extended_attribute_is_a_change(tmp_path: Path, project: Path) -> Non
     place.prepare()
     assert place.strays() == []
     os.setxattr(tmp_path / "place" / "app.py", "user.colour", b"red")
+    assert place.strays() == ["app.py"]
+
+
+def test_a_change_is_known_that_keeps_size_and_mtime(tmp_path: Path, project: Path) -> None:
+    (project / "new.py").write_text("edoc")
+    shutil.copystat(project / "app.py", project / "new.py")
+    place = Place(tmp_path / "place", project)
+    place.prepare()
+    shutil.copy2(project / "app.py", tmp_path / "place" / "app.py")
+    assert place.strays() == []
+    shutil.copy2(project / "new.py", tmp_path / "place" / "app.py")
     assert place.strays() == ["app.py"]

@@ -7,9 +7,11 @@ snapshot and the log, and files that were left over would make this copy differ 
 from __future__ import annotations
 
 import errno
+import filecmp
 import os
 import re
 import stat
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -52,7 +54,31 @@ class Place(NamedTuple):
         if self.directory is None or self.template is None:
             return []
         before, now = _files(self.template), _files(self.directory)
-        return sorted(name for name in before.keys() | now.keys() if before.get(name) != now.get(name))
+        changed = {name for name in before.keys() | now.keys() if before.get(name) != now.get(name)}
+        return sorted([*changed, *_rewritten(now.keys() - changed, self.directory, self.template)])
+
+
+def _rewritten(names: Iterable[str], directory: Path, template: Path) -> Iterator[str]:
+    """Yield the files that have other contents, though size and mtime are the same: `cp -p` can do that.
+
+    No service can set a ctime. So only what was touched since the directory was made has to be read.
+    """
+    made = _stamp(directory).stat().st_mtime_ns if _stamp(directory).exists() else 0
+    filecmp.clear_cache()  # it goes by size and mtime, too
+    for name in names:
+        path = directory / name
+        if os.path.lexists(path) and path.lstat().st_ctime_ns >= made and _differ(path, template / name):
+            yield name
+
+
+def _differ(one: Path, other: Path) -> bool:
+    if one.is_symlink():
+        return one.readlink() != other.readlink()
+    return one.is_file() and not filecmp.cmp(one, other, shallow=False)
+
+
+def _stamp(directory: Path) -> Path:
+    return directory.with_name(directory.name + ".made")
 
 
 def _files(directory: Path) -> dict[str, tuple[object, ...]]:
@@ -89,6 +115,7 @@ def _make(directory: Path, contents: Path | None, *, durable: bool) -> None:
         new.mkdir(parents=True)
     else:
         copy_tree(contents, new)
+        _stamp(directory).touch()
     if durable:
         sync_file_system(new)
     new.rename(directory)
