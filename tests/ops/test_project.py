@@ -361,3 +361,32 @@ def test_a_hidden_directory_counts_if_the_command_names_it(
 )
 def test_only_the_paths_in_a_text_are_changed(given: str, expected: str) -> None:
     assert moved(given, Path("/srv/www/shop"), "/place") == expected
+
+
+@pytest.mark.parametrize("parent", ["my apps", "me@corp", "c++ (old)"])
+@pytest.mark.parametrize("text", ["%s", "--app=%s/app.py", "/bin/env python '%s/app.py' /tmp/x", "/lib:%s/src:/usr"])
+def test_a_link_to_the_project_may_have_any_name(project: Path, parent: str, text: str) -> None:
+    link = project.parent / parent / "current"
+    link.parent.mkdir()
+    link.symlink_to(project)
+    assert moved(text % link, project, "/place") == text % "/place"
+
+
+def redirected(project: Path) -> Project:
+    hook = project / ".venv" / "lib" / "python3.11" / "site-packages" / "_editable_impl_shop.py"
+    hook.parent.mkdir(parents=True, exist_ok=True)
+    hook.write_text(f"F.install()\nF.map_module('shop', '{project}/src/shop/__init__.py')")
+    return Project(project, large=False)
+
+
+def test_a_package_that_hatch_redirects_is_imported_from_the_place(project: Path) -> None:
+    assert redirected(project).variables({}, "PLACE", "app")["PYTHONPATH"] == "PLACE/src"
+
+
+@pytest.mark.parametrize("command", ["python -I a.py", ".venv/bin/python3.11 -X dev -uE a.py", "env python3 -Im shop"])
+def test_a_python_that_would_import_the_users_own_source_is_refused(project: Path, command: str) -> None:
+    Project(project, large=False).refuse_live_imports(command.split())
+    for other in ("python a.py -I", "python -m shop -E", "perl -I lib a.pl"):
+        redirected(project).refuse_live_imports(other.split())
+    with pytest.raises(Misuse, match="with -I or -E"):
+        redirected(project).refuse_live_imports(command.split())

@@ -39,6 +39,8 @@ WORK = "work"
 """A replica's working copy of replicated files, beside the place of its service."""
 LINKED = frozenset({".venv", "venv", "node_modules"})
 ABSOLUTE = re.compile(r"(?<![\w.}-])(?<!:/)(?:/[\w.-]+)+")
+ODD_ABSOLUTE = re.compile(r"(?<![\w.}-])(?<!:/)(?:/[^/:;=\n'\"]*[^/:;=\s'\"])+")
+"""With spaces and signs in its names. It may run on into the next word, so it can't replace the one above."""
 CLIMBING = re.compile(r"(?:(?<![\w./}-])|(?<=:///))\.\.(?=/)(?:/+[^\s/:;,?&|<>'\"]+)*")
 NOT_COMPARED = re.compile(r"(?:^|/)(?:\.[^/]*/|(?:[^/]+~|#[^/]+#|\.#[^/]+|\.[^/]+\.sw[o-p]|\.DS_Store)$)")
 """Found in the name of what lies in a hidden directory, and of an editor's backup, lock or swap file."""
@@ -50,6 +52,9 @@ PTH_FILES = "lib/python*/*-packages/*.pth"
 """Each line names a directory to import from, or is code that we leave alone (Python's `site` module)."""
 FINDERS = "lib/python*/*-packages/__editable___*_finder.py"
 """What setuptools installs instead where a project has no `src`: it names each package and module by its path."""
+REDIRECTORS = "lib/python*/*-packages/_editable_impl_*.py"
+"""What Hatch and PDM install on request: it names each module by its file, and each package by its `__init__.py`."""
+IGNORES_VARIABLES = re.compile(r"(?:^|[\s/])python[\d.]*(?: -[XW] \S+| -[^cm\s]\S*)* -[bBdOPqsSuv]*[EI]")
 QUOTED_PATH = re.compile(r"'(/[^']+)'")
 
 Inode = tuple[int, int]
@@ -144,6 +149,12 @@ class Project:
             own["APP_ROOT_PATH"] = place  # or that library goes up from its own place, to the user's project
         # Without the last, Python would write beside the libraries that it imports, which are the user's.
         return own | {"PWD": place, "PYTHONDONTWRITEBYTECODE": "1"}
+
+    def refuse_live_imports(self, command: Sequence[str]) -> None:
+        """Raise Misuse if the service would import the user's own source: a rebuilt copy would run what is edited."""
+        if IGNORES_VARIABLES.search(" ".join(command)) and (imported := self._imported(shutil.which(command[0]))):
+            what = f"with -I or -E, Python would import from {imported[0]} itself, and not from each replica's copy"
+            raise Misuse(what, "leave that option out, or install the package without -e")
 
     def _imported(self, program: str | None) -> list[str]:
         """Return the directories of the project that Python imports from by their paths ("editable" packages).
@@ -282,6 +293,9 @@ def _editable(environment: Path) -> Iterator[str]:
     for file in sorted(environment.glob(FINDERS)):
         mapping = (line for line in file.read_text(errors="replace").splitlines() if line.startswith("MAPPING"))
         yield from map(os.path.dirname, QUOTED_PATH.findall("".join(mapping)))
+    for file in sorted(environment.glob(REDIRECTORS)):
+        for path in QUOTED_PATH.findall(file.read_text(errors="replace")):
+            yield os.path.dirname(path.removesuffix("/__init__.py"))
 
 
 def _to_work(name: str) -> str:
@@ -299,7 +313,8 @@ def moved(text: str, root: Path, place: str) -> str:
     if root.is_relative_to(Path.home()) and root != Path.home():  # the shell leaves `--db=~/...` to the service
         from_home = re.escape(f"~/{root.relative_to(Path.home())}")
         text = re.sub(rf"(?<![\w/.-]){from_home}(?![\w.-])", lambda _: str(root), text)
-    text = ABSOLUTE.sub(lambda path: _without_link(path[0], root), text)
+    for pattern in (ABSOLUTE, ODD_ABSOLUTE):
+        text = pattern.sub(lambda path: _without_link(path[0], root), text)
     return re.sub(rf"(?<![\w.-])(?<!:/){re.escape(str(root))}(?![\w.@+-])", lambda _: place, text)
 
 

@@ -92,6 +92,8 @@ class Supervisor:
         linked = OWN if files == Path.cwd() and may_mount() else None
         self._project = Project(Path.cwd(), large=run.copy, files=files, linked=linked)
         layout.refuse_unreached_files(run, self._project, may_mount=may_mount())
+        if files is None:
+            self._project.refuse_live_imports(run.command)
         draft = directory.project.with_suffix(".new")  # a run that is refused leaves the files of the one before
         version = Version(run.command, self._project.copy(draft, run.command))
         self._run, self._directory, self._display = run, directory, display
