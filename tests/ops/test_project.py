@@ -364,7 +364,7 @@ def test_only_the_paths_in_a_text_are_changed(given: str, expected: str) -> None
 
 
 @pytest.mark.parametrize("parent", ["my apps", "me@corp", "c++ (old)"])
-@pytest.mark.parametrize("text", ["%s", "--app=%s/app.py", "/bin/env python '%s/app.py' /tmp/x", "/lib:%s/src:/usr"])
+@pytest.mark.parametrize("text", ["%s", "--app=%s/app.py", "/bin/env python '%s/app.py' /var/x", "/lib:%s/src:/usr"])
 def test_a_link_to_the_project_may_have_any_name(project: Path, parent: str, text: str) -> None:
     link = project.parent / parent / "current"
     link.parent.mkdir()

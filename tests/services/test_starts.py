@@ -17,6 +17,7 @@ from tests.replica.parts import free_address
 from tests.services.harness import UVICORN, Services, ensure, is_ready, kill_in_turn, listens, state, states
 
 from outlive import limits
+from outlive.ops.layout import foreign_files
 
 WRITES = 50
 
@@ -163,6 +164,15 @@ def test_several_workers_are_warned_of(services: Services) -> None:
     eventually(lambda: "the service has several workers" in bank.log(), 5, "the log says so")
     status = [sys.executable, "-m", "outlive", "status", "--data-dir", str(bank.data_dir)]
     eventually(lambda: b"several workers" in subprocess.run(status, capture_output=True).stdout, 20, "status says so")
+
+
+def test_files_above_the_working_directory_are_warned_of(services: Services) -> None:
+    """No rebuild resets them, so a replay would write there a second time."""
+    command = ("sh", "-c", f"mkdir -p ../uploads && exec {sys.executable} -m http.server $PORT")
+    run = services.start(command, project=services.project("bank.py"))
+    status = [sys.executable, "-m", "outlive", "status", "--data-dir", str(run.data_dir)]
+    assert b"r1/uploads in the data directory" in subprocess.run(status, capture_output=True).stdout
+    assert foreign_files(run.data_dir / "r2") == ["uploads"]
 
 
 def test_no_snapshot_is_taken_of_a_worker_that_came_later(services: Services) -> None:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import glob
+import itertools
 import os
+import re
 import shutil
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -20,6 +23,11 @@ SHARED = (
     *("call_seconds", "ignored_fields", "request_seconds", "loop"),
 )
 """Settings that a sidecar takes as they are."""
+OWN_NAMES = re.compile(
+    r"(?:app|place|sidecar\.toml)(?:\.(?:new|made|restoring|replaced))?|data|log(?:\.1)?|state-\d+|work|own"
+)
+"""All that a run puts into a replica's directory."""
+FOREIGN_NAMED = 3
 
 
 class Layout(NamedTuple):
@@ -57,6 +65,12 @@ class Layout(NamedTuple):
     def words(self, words: list[str]) -> list[str]:
         """Return a command line with this replica's directories."""
         return own_words(words, self.seen, self.root, self.place)
+
+
+def foreign_files(home: Path) -> list[str]:
+    """Name a few things that others have put into a replica's directory. A service gets there by `..`."""
+    names = glob.iglob("*", root_dir=home, include_hidden=True)
+    return sorted(itertools.islice(itertools.filterfalse(OWN_NAMES.fullmatch, names), FOREIGN_NAMED))
 
 
 def sidecar_config(run: RunConfig, layout: Layout, app_port: int, gate: str, **identity: Any) -> SidecarConfig:

@@ -289,6 +289,7 @@ class Supervisor:
             "sidecar_pid": child.pid,
             "starts": child.restarts + 1,
             "keeps_failing": child.failures >= FAILURES_NAMED and child.state != "stopped",
+            "foreign_files": [] if config.files else layout.foreign_files(self._directory.replica(name)),
             "differed": self._resumption.differed.get(name, ""),
             "unchecked": self._resumption.unchecked,
             "replays_other_version": self._resumption.replays_other_version,

@@ -98,6 +98,10 @@ _PLAIN_WIDTH = 10_000
 """Where no terminal is, a row is one line: scripts cut it up."""
 _NO_COLOUR = re.compile(r"\x1b(?!\[[0-9;]{0,99}m)(?:\[[0-?]*+[ -/]*+[@-~]?|\][^\x07\x1b]*+|\\|\(.)?")
 """Any other escape code. Rich takes seconds for many that don't end, and raises at a colour of thousands of digits."""
+FOREIGN = (
+    "%s in the data directory is not Outlive's: if the service writes there by `..`, no rebuild resets that, and copies"
+    " part - have it write below its working directory, and remove that at each replica"
+)
 _WAITING_MAX = 1000
 _LAST_SECONDS_MAX = 5.0
 
@@ -249,6 +253,8 @@ def doubts(rows: Sequence[Row]) -> list[str]:
         lines.append(f"the last checkpoint failed at {where}: {why}")
     if any(row.get("several_workers") for row in rows):
         lines.append("the service has several workers: if its state is in memory, writes are lost, so run just one")
+    if foreign := next((f"{row['name']}/{name}" for row in rows for name in row.get("foreign_files", ())), ""):
+        lines.append(FOREIGN % foreign)
     if files := ", ".join(dict.fromkeys(file for row in rows for file in row.get("not_replicated", ()))):
         lines.append(f"the service writes files that are not replicated, and are lost with their machine: {files}")
     return lines
