@@ -24,7 +24,7 @@ SHARED = (
 )
 """Settings that a sidecar takes as they are."""
 OWN_NAMES = re.compile(
-    r"(?:app|place|sidecar\.toml)(?:\.(?:new|made|restoring|replaced))?|data|log(?:\.1)?|state-\d+|work|own"
+    r"(?:app|place|sidecar\.toml)(?:\.(?:new|old|made|restoring|replaced))?|data|log(?:\.1)?|state-\d+|work|own"
 )
 """All that a run puts into a replica's directory."""
 FOREIGN_NAMED = 3

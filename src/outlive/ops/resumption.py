@@ -43,6 +43,10 @@ NOT_BY_LOG = (
     "warning: --trust log changes nothing: there is no snapshot that every replica's log can stand in for - if only one"
     " log is cut that far, see docs/snapshots.md, The cross-check"
 )
+CONVERTED_BEFORE = (
+    "the copies go on from the state that an earlier version made of the deployed snapshot, but a new member would"
+    " convert that anew - if you have changed the restore since the deploy, run once with --trust log"
+)
 UNLIKE_HINT = (
     "if state was lost, as by a SIGTERM to the service or a deleted file, run the last version with --trust log; to"
     " keep what a read, a timer or another environment has put there, add --trust snapshot; if it means nothing, name"
@@ -59,7 +63,7 @@ class Resumption:
         self.differed: dict[str, str] = {}
         """By name, the copies that had parted when this run began, and where."""
         self.unchecked = ""
-        """The warning for a cross-check that came to no result."""
+        """The warning for a cross-check that came to no result, or for what it can't tell."""
         self.replays_other_version = False
         """This version has taken over the log of another, by `--keep-log`."""
         self._run, self._directory, self._note, self._trust = run, directory, note, trust
@@ -85,6 +89,7 @@ class Resumption:
         elif has_drills and not is_deploy:
             if self._run.state != "contract":  # which goes on from its own state
                 self._follow_check(cluster, result, is_other=is_other)
+                self._warn_of_old_conversion(cluster, version)
             self._compare(cluster)
         return cluster
 
@@ -140,6 +145,12 @@ class Resumption:
                 share_agreed_snapshot(replicas, self._ignored)
             except OutliveError as error:  # a full disk is no reason not to start
                 self._note(f"warning: {error.what}")
+
+    def _warn_of_old_conversion(self, cluster: ClusterInfo, version: Version) -> None:
+        """A restore that has lost state at a deploy may be mended now. The snapshots since then still lack it."""
+        if any(one.has_old_conversion(version.digest) for one in startable(self._directory.stopped(cluster))):
+            self._note(f"warning: {CONVERTED_BEFORE}")
+            self.unchecked = self.unchecked or CONVERTED_BEFORE
 
     def _compare(self, cluster: ClusterInfo) -> None:
         try:

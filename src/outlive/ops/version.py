@@ -165,6 +165,14 @@ class Stopped(NamedTuple):
         with self._store() as store:
             return store.recover().base.slot
 
+    def has_old_conversion(self, version: str) -> bool:
+        """Say whether the newest snapshot is neither of `version`, nor of the one at whose snapshot the log starts."""
+        with contextlib.suppress(StorageBroken):  # its sidecar says so, and must not keep the others from starting
+            held = self.held()
+            others = {one.slot for one in held if one.manifest.version != held[0].manifest.version}
+            return bool(others) and held[0].manifest.version != version and self.log_start() in others
+        return False
+
     def log_leads_to(self, base: Base) -> bool:
         """Say whether the log holds that slot as it was chosen. If not, later votes may be of another history."""
         with self._store() as store:
