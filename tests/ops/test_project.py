@@ -372,6 +372,11 @@ def test_a_link_to_the_project_may_have_any_name(project: Path, parent: str, tex
     assert moved(text % link, project, "/place") == text % "/place"
 
 
+def test_a_path_does_not_run_on_into_later_words(project: Path) -> None:
+    text = "cd %s/web/src && python ../../app.py"
+    assert moved(text % project, project, "/place") == text % "/place"
+
+
 def redirected(project: Path) -> Project:
     hook = project / ".venv" / "lib" / "python3.11" / "site-packages" / "_editable_impl_shop.py"
     hook.parent.mkdir(parents=True, exist_ok=True)
@@ -386,7 +391,7 @@ def test_a_package_that_hatch_redirects_is_imported_from_the_place(project: Path
 @pytest.mark.parametrize("command", ["python -I a.py", ".venv/bin/python3.11 -X dev -uE a.py", "env python3 -Im shop"])
 def test_a_python_that_would_import_the_users_own_source_is_refused(project: Path, command: str) -> None:
     Project(project, large=False).refuse_live_imports(command.split())
-    for other in ("python a.py -I", "python -m shop -E", "perl -I lib a.pl"):
+    for other in ("python a.py -I", "python -m shop -E", "perl -I lib a.pl", "python -I a.py && python b.py"):
         redirected(project).refuse_live_imports(other.split())
     with pytest.raises(Misuse, match="with -I or -E"):
         redirected(project).refuse_live_imports(command.split())

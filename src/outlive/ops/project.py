@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import errno
 import hashlib
+import itertools
 import os
 import re
 import shutil
@@ -152,7 +153,8 @@ class Project:
 
     def refuse_live_imports(self, command: Sequence[str]) -> None:
         """Raise Misuse if the service would import the user's own source: a rebuilt copy would run what is edited."""
-        if IGNORES_VARIABLES.search(" ".join(command)) and (imported := self._imported(shutil.which(command[0]))):
+        service = " ".join(command).rpartition("&&")[2]  # what comes before only prepares its start
+        if IGNORES_VARIABLES.search(service) and (imported := self._imported(shutil.which(command[0]))):
             what = f"with -I or -E, Python would import from {imported[0]} itself, and not from each replica's copy"
             raise Misuse(what, "leave that option out, or install the package without -e")
 
@@ -313,8 +315,8 @@ def moved(text: str, root: Path, place: str) -> str:
     if root.is_relative_to(Path.home()) and root != Path.home():  # the shell leaves `--db=~/...` to the service
         from_home = re.escape(f"~/{root.relative_to(Path.home())}")
         text = re.sub(rf"(?<![\w/.-]){from_home}(?![\w.-])", lambda _: str(root), text)
-    for pattern in (ABSOLUTE, ODD_ABSOLUTE):
-        text = pattern.sub(lambda path: _without_link(path[0], root), text)
+    text = ABSOLUTE.sub(lambda path: _without_link(path[0], root), text)
+    text = ODD_ABSOLUTE.sub(lambda path: _without_odd_link(path[0], root), text)
     return re.sub(rf"(?<![\w.-])(?<!:/){re.escape(str(root))}(?![\w.@+-])", lambda _: place, text)
 
 
@@ -333,6 +335,13 @@ def _without_link(path: str, root: Path) -> str:
     """A project is often named by a link, as in /srv/app/current. What is in /proc leads elsewhere for the service."""
     rest = None if path.startswith(("/proc/", "/dev/")) else below(path, str(root))
     return path if rest is None else f"{root}{rest}"
+
+
+def _without_odd_link(text: str, root: Path) -> str:
+    """Only what exists is taken for the path. The rest may be later words, and a `..` among them would eat those."""
+    starts = (text[: end.start()] for end in re.finditer(r"(?<=.)/|$", text))
+    path = max(itertools.takewhile(os.path.exists, starts), default="")
+    return _without_link(path, root) + text[len(path) :]
 
 
 def _digest(path: Path) -> str:

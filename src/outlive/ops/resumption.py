@@ -45,7 +45,7 @@ NOT_BY_LOG = (
 )
 CONVERTED_BEFORE = (
     "the copies go on from the state that an earlier version made of the deployed snapshot, but a new member would"
-    " convert that anew - if you have changed the restore since the deploy, run once with --trust log"
+    " convert that anew - if you have changed how it is loaded since the deploy, run once with --trust log"
 )
 UNLIKE_HINT = (
     "if state was lost, as by a SIGTERM to the service or a deleted file, run the last version with --trust log; to"
