@@ -318,5 +318,7 @@ def test_a_path_is_also_known_by_where_its_links_lead(tmp_path: Path) -> None:
 def test_an_inherited_variable_leads_to_the_stand_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     living = drilled(tmp_path, ["app"])
     monkeypatch.setenv("DB", f"{living.app.state_dir}/a.db")
+    monkeypatch.setenv("LISTEN", living.app.address)
     told = drill.stand_in_config(living, tmp_path / "drill").app
     assert told.env["DB"] == f"{told.state_dir}/a.db"
+    assert told.env["LISTEN"] == "127.0.0.1:{port}"

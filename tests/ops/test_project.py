@@ -195,21 +195,24 @@ def test_variables_lead_into_the_place(project: Path) -> None:
     packages.mkdir(parents=True)
     (packages / "my.pth").write_text(f"import os\n/elsewhere\n{project}/src\n")
     found = Project(project, large=False)
-    assert found.variables(ours, "PLACE", "app") == always | {"PYTHONPATH": "PLACE/src:/lib"}
+    assert found.variables(ours, "PLACE", "app") == always | {"PYTHONPATH": "/lib:PLACE/src"}
     assert found.variables({}, "PLACE", "app")["PYTHONPATH"] == "PLACE/src"
     (project / "node_modules" / "app-root-path").mkdir(parents=True)
     assert found.variables({}, "PLACE", "app")["APP_ROOT_PATH"] == "PLACE"
 
 
-def test_a_package_that_setuptools_finds_by_a_hook_is_imported_from_the_place(project: Path) -> None:
+@pytest.mark.parametrize(("installed", "program"), [("shop", "shop"), ("python3", "env")])
+def test_a_package_that_setuptools_finds_by_a_hook_is_imported_from_the_place(
+    project: Path, installed: str, program: str
+) -> None:
     """The environment is outside the project, as Poetry and conda have it."""
     environment = project.parent / "environment"
-    write(environment, "bin/shop")
-    (environment / "bin" / "shop").chmod(0o755)
+    write(environment, f"bin/{installed}")
+    (environment / "bin" / installed).chmod(0o755)
     finder = environment / "lib" / "python3.11" / "site-packages" / "__editable___shop_1_0_finder.py"
     finder.parent.mkdir(parents=True)
     finder.write_text(f"MAPPING: dict[str, str] = {{'shop': '{project}/shop', 'other': '/elsewhere/other'}}\n")
-    found = Project(project, large=False).variables({"PATH": f"{environment}/bin"}, "PLACE", "shop")
+    found = Project(project, large=False).variables({"PATH": f"{environment}/bin"}, "PLACE", program)
     assert found["PYTHONPATH"] == "PLACE"
 
 
@@ -395,3 +398,9 @@ def test_a_python_that_would_import_the_users_own_source_is_refused(project: Pat
         redirected(project).refuse_live_imports(other.split())
     with pytest.raises(Misuse, match="with -I or -E"):
         redirected(project).refuse_live_imports(command.split())
+
+
+def test_so_is_a_script_that_asks_for_one(project: Path) -> None:
+    (project / "serve").write_text("#!/usr/bin/python3 -E\n")
+    with pytest.raises(Misuse, match="with -I or -E"):
+        redirected(project).refuse_live_imports([f"{project}/serve"])

@@ -130,9 +130,9 @@ def stand_in_config(config: SidecarConfig, home: Path, job: Job = "drill") -> Si
     (host, port), places = split_address(app.address), {app.place: place, app.state_dir: state_dir}
     moved = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}", port, places)
     hook = _moving(r"(?<![\d./-])", port, places)  # one that is missed would put an old state into the living copy
-    inherited = child_environment({}).items()
-    leading_here = {name: value for name, value in inherited if any(old and old in value for old in places)}
-    variables = moved([f"{name}={value}" for name, value in (leading_here | app.env).items()])
+    inherited = map("=".join, child_environment({}).items())
+    leading_here = [variable for variable in inherited if moved([variable]) != [variable]]
+    variables = moved([*leading_here, *map("=".join, app.env.items())])
     return msgspec.structs.replace(
         config,
         data_dir=str(home),

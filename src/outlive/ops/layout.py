@@ -24,9 +24,9 @@ SHARED = (
 )
 """Settings that a sidecar takes as they are."""
 OWN_NAMES = re.compile(
-    r"(?:app|place|sidecar\.toml)(?:\.(?:new|old|made|restoring|replaced))?|data|log(?:\.1)?|state-\d+|work|own"
+    r"(?:app|place|sidecar\.toml)(?:\.(?:new|old|made|restoring|replaced))?|data|log(?:\.1)?|state-\d+"
 )
-"""All that a run puts into a replica's directory."""
+"""All that a run by requests puts into a replica's directory."""
 FOREIGN_NAMED = 3
 
 

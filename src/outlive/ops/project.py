@@ -16,6 +16,7 @@ It refuses a working directory that is hardly a project: `/`, a home, and more t
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import hashlib
 import itertools
@@ -142,10 +143,9 @@ class Project:
     def variables(self, ours: Mapping[str, str], place: str, program: str) -> dict[str, str]:
         """Return what is different in the environment of a copy of the service, `program`, that runs in `place`."""
         own = {name: new for name, value in ours.items() if (new := moved(value, self.root, place)) != value}
-        found = shutil.which(program, path=ours.get("PATH"))
-        if imported := [moved(path, self.root, place) for path in self._imported(found)]:
+        if imported := [moved(path, self.root, place) for path in self._imported(program, ours)]:
             before = own.get("PYTHONPATH", ours.get("PYTHONPATH"))
-            own["PYTHONPATH"] = ":".join([*imported, *([before] if before else [])])
+            own["PYTHONPATH"] = ":".join([before, *imported] if before else imported)
         if "APP_ROOT_PATH" not in ours and (self.root / "node_modules" / "app-root-path").exists():
             own["APP_ROOT_PATH"] = place  # or that library goes up from its own place, to the user's project
         # Without the last, Python would write beside the libraries that it imports, which are the user's.
@@ -154,17 +154,20 @@ class Project:
     def refuse_live_imports(self, command: Sequence[str]) -> None:
         """Raise Misuse if the service would import the user's own source: a rebuilt copy would run what is edited."""
         service = " ".join(command).rpartition("&&")[2]  # what comes before only prepares its start
-        if IGNORES_VARIABLES.search(service) and (imported := self._imported(shutil.which(command[0]))):
+        is_isolated = any(map(IGNORES_VARIABLES.search, (service, _shebang(command[0]))))
+        if is_isolated and (imported := self._imported(command[0], os.environ)):
             what = f"with -I or -E, Python would import from {imported[0]} itself, and not from each replica's copy"
             raise Misuse(what, "leave that option out, or install the package without -e")
 
-    def _imported(self, program: str | None) -> list[str]:
+    def _imported(self, program: str, variables: Mapping[str, str]) -> list[str]:
         """Return the directories of the project that Python imports from by their paths ("editable" packages).
 
         The environment may be in the project, or wherever the program is: Poetry and conda keep theirs elsewhere.
+        Behind `env` or a shell it is the one that is activated.
         """
         environments = [source for name, source, _ in self._parts if Path(name).name in LINKED]
-        environments += [Path(program).absolute().parent.parent] if program else []
+        programs = (shutil.which(name, path=variables.get("PATH")) for name in (program, "python3"))
+        environments += [Path(found).absolute().parent.parent for found in programs if found]
         paths = dict.fromkeys(path for environment in environments for path in _editable(environment))
         return [path for path in paths if Path(path).is_relative_to(self.root)]
 
@@ -298,6 +301,14 @@ def _editable(environment: Path) -> Iterator[str]:
     for file in sorted(environment.glob(REDIRECTORS)):
         for path in QUOTED_PATH.findall(file.read_text(errors="replace")):
             yield os.path.dirname(path.removesuffix("/__init__.py"))
+
+
+def _shebang(program: str) -> str:
+    """Return the line that names a script's interpreter; nothing for any other program."""
+    with contextlib.suppress(OSError), open(shutil.which(program) or program, "rb") as file:  # it may be execute-only
+        if file.read(2) == b"#!":
+            return os.fsdecode(file.readline(256))
+    return ""
 
 
 def _to_work(name: str) -> str:

@@ -168,7 +168,7 @@ class RunDirectory:
             raise IdentityRefused(f"replicas have data here, but {CLUSTER_NAME} is gone - {self.path}", hint)
         if known is None or known.storage == "memory" or fresh:
             if known:
-                self._forget("data", "app", "place")
+                self._forget("data", "app", "place", "work", "own")
             numbers = list(range(1, replicas + 1))
             known = ClusterInfo(f"o-{uuid.uuid4().hex[:12]}", storage, consensus, numbers, numbers)
             self.remember(known)

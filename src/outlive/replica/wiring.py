@@ -266,6 +266,7 @@ class Copy:
 
         the first row that holds                               due
         it is not ready, or has a write or a checkpoint        no: those have their own time limits
+        the connection for writes is still open                no: it may serve no other
         a passed call was given up since it last showed life   yes, or a client that polls would hide a hang
         it has a passed call                                   no: that may be waiting for our front
         it keeps a read waiting                                yes
