@@ -424,3 +424,10 @@ async def test_a_counter_is_found_though_the_last_write_to_its_path_draws_no_id(
     assert await checked.report() == DrillReport("passed")
     checked.shop.forgets = ("last_id",)
     assert str((await checked.report()).difference) == "POST /tickets, its answer"
+
+
+async def test_the_last_state_outlives_the_snapshots_of_the_restarts(tmp_path: Path) -> None:
+    checked = Checked(tmp_path, [b"/refused", *[b"/orders"] * 7], refused=1)
+    checked.shop.forgets = ("last_id",)
+    report = await checked.report("GET /orders", start=made(checked.store, 1, b"{}"))
+    assert "a write after the restore stores something else" in report.why

@@ -304,7 +304,8 @@ class StandIn:
                 await self._restart(store, applier, recovery.starter, last)
             await self._arrival(end, applier, restorer, running)
             outcomes = failures | applier.sessions.outcomes()  # now, for a read may end the service
-            state = await asyncio.to_thread(take_state, self._driver, store, start or last)
+            apart = SnapshotStore(room / "end", last.manifest.cluster)  # `store` would drop it for those of restarts
+            state = await asyncio.to_thread(take_state, self._driver, apart, start or last)
             misread = await asyncio.to_thread(self._samples.differing, last)
             told = await _told_index(recovery.starter) if is_contract else None
             seconds = RESTARTED_PROBE_SECONDS_MAX if restarts else PROBE_SECONDS_MAX
