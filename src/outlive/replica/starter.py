@@ -39,6 +39,8 @@ from outlive.types import Index, Outcome, Slot
 
 log = structlog.get_logger(room="replica")
 
+BEHIND_SNAPSHOT = "the service is behind the snapshot, so that replaces its own state"
+BEHIND_HINT = "what the export forgets is lost here; if the last requests were refused, store their index too"
 ANOTHER_LOG = (
     "it holds what another cluster wrote: start it without that, or give this replica its own log back; else it is"
     " rebuilt once the log is that long"
@@ -143,6 +145,8 @@ class Starter:
             last = await self.told_index()
             if last >= self.began_with and not self._majority.agreement.has_unagreed_until(self.began_with):
                 return await self._go_on(last, snapshot)
+            if 0 < last < self.began_with:
+                log.warning(BEHIND_SNAPSHOT, last_index=last, snapshot=self.began_with, hint=BEHIND_HINT)
             self._suspect_interrupted(self.began_with)  # or a command that ends it would be sent for ever
         await self._rebuild(snapshot)
         return True
