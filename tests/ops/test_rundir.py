@@ -521,3 +521,17 @@ def test_the_way_back_is_on_the_disk_before_the_log_is_dropped(tmp_path: Path, m
     monkeypatch.setattr(Stopped, "drop_log", lambda _: unsynced.append({tmp_path, kept, *kept.rglob("*")} - synced))
     directory.admit(cluster, Version(["two"], {}))
     assert unsynced == [set()]
+
+
+@pytest.mark.parametrize("keep_log", [False, True])
+def test_before_the_first_write_another_version_starts_as_a_newcomer_would(tmp_path: Path, keep_log: bool) -> None:
+    directory = RunDirectory(tmp_path)
+    cluster = directory.admit(directory.cluster(1, "sync", "paxos"), Version(["one"], {}))
+    (replica,) = directory.stopped(cluster)
+    LmdbStore(*replica).close()
+    made(SnapshotStore(replica.directory / "snapshots", cluster.cluster), 0, b"seed", cluster=cluster.cluster)
+    (tmp_path / "r1" / "app" / "seed").mkdir(parents=True)
+    directory.admit(cluster, Version(["two"], {}), keep_log=keep_log, contract=True)
+    assert not replica.held()
+    assert [*tmp_path.glob("r1/**/seed")] == [tmp_path / "r1" / "state-1" / "app" / "seed"]
+    assert "is in snapshots.unused and state-1" in directory.warnings[0]

@@ -42,6 +42,7 @@ from outlive.ops.version import (
     overwritten,
     requests_at_stake,
     share_agreed_snapshot,
+    start_anew,
     unused,
 )
 from outlive.replica.stand_in import not_taken_back
@@ -283,7 +284,9 @@ class RunDirectory:
             return cluster
         if way_back := self._way_back(cluster, version):
             self.warnings.append(f"another version has run since, so check that it lost nothing; {way_back}")
-        if cluster.versions and not keep_log:
+        if cluster.versions and not cluster.files and all(one.is_unused() for one in self.stopped(cluster)):
+            self.warnings += start_anew(self.stopped(cluster), contract=contract)
+        elif cluster.versions and not keep_log:
             change = cluster.versions[0].change_to(version)
             self._refuse_if_lacking(cluster, change, ignored, way_back)
             self._refuse_if_doubted(cluster, change, version)

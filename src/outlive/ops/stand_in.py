@@ -130,7 +130,7 @@ async def _cross_checked(
     """The log is read here and not by the run, since a damaged one may kill whoever reads it."""
     end = given[0]
     try:
-        if replica.log_start() >= end.slot:
+        if not end.index or replica.log_start() >= end.slot:
             return DrillReport("passed")  # no write is left to check it by, as after a deploy
         start = _start_for(end, given, replica.log_start())
         log = replica.entries(start.slot if start else 0)

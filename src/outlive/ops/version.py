@@ -39,6 +39,7 @@ from outlive.storage.snapshots import DIRECTORY_NAME, NEW, Snapshot, SnapshotSto
 from outlive.types import Base, Batch, Index, Slot
 from outlive.wire import decode_batch
 
+STARTS_ANEW = "nothing was written yet, so this version starts with its own initial state; the last one's is in %s"
 NAMES_MAX = 5
 """Changed files that a refusal names."""
 COMPARED_BYTES_MAX = 32 << 20
@@ -101,6 +102,12 @@ class Stopped(NamedTuple):
         ids = [command.request_id for batch in voted if batch.size for command in decode_batch(batch)]
         last = max(chosen, snapshot.index if snapshot else 0)
         return last, ids[last - chosen :]
+
+    def is_unused(self) -> bool:
+        """Say whether it knows of no request at all."""
+        with contextlib.suppress(StorageBroken):  # a damaged log may hold some, and its sidecar names the damage
+            return not (any(one.index for one in self.held()) or self.last_request())
+        return False
 
     def _log(self) -> tuple[Index, list[Batch]]:
         """Return the index at which the chosen part of the log ends, and what was voted for after that."""
@@ -263,6 +270,20 @@ def drop_place(home: Path, old_project: Path, *, contract: bool) -> str:
     kept.mkdir()
     move_own_state(home, kept)
     return f"the service wrote {strays[0]} to its working directory, so it is rebuilt; its directories are in {kept}"
+
+
+def start_anew(replicas: Sequence[Stopped], *, contract: bool) -> list[str]:
+    """Put aside what the last version has made before any write, and return warnings. Raises StorageBroken, OSError.
+
+    The log is not cut, so a newcomer starts with the new version's initial state. All others have to do the same.
+    """
+    kept = ["snapshots.unused"] if go_by_log(replicas) else []
+    for home in (replica.directory.parent for replica in startable(replicas)):
+        if contract and Place(state_dir=home / "app").uses_state_dir():
+            (to := unused(home, "state")).mkdir()
+            move_own_state(home, to)
+            kept.append(to.name)
+    return [STARTS_ANEW % " and ".join(dict.fromkeys(kept))] if kept else []
 
 
 def move_own_state(home: Path, to: Path) -> None:

@@ -25,7 +25,7 @@ from outlive.ops.hosts.seat import FILE, Seat
 from outlive.ops.layout import Layout
 from outlive.ops.mounts import OWN, may_mount
 from outlive.ops.project import WORK, Project
-from outlive.ops.version import Stopped, Version, drop_place, replace_project
+from outlive.ops.version import Stopped, Version, drop_place, replace_project, start_anew
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME
 from outlive.types import ReplicaId
@@ -142,7 +142,11 @@ def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
 def _admit(run: RunConfig, seat: Seat, now: Served, data: Path) -> None:
     """Raise IdentityRefused if what is served would make something else of the log here."""
     before = _recorded(data) or now
-    if before.rules != now.rules and not _is_unused(run, seat, data):
+    replica = Stopped(data, Identity(seat.cluster, ReplicaId(seat.replica), seat.epoch, run.consensus))
+    if before.rules != now.rules and seat.token in seat.founders and replica.is_unused():  # as after a first typo
+        for why in () if before.files else start_anew([replica], contract=now.contract):
+            log.warning("state moved aside", why=why)
+    elif before.rules != now.rules:
         if bool(before.files) != bool(now.files):
             raise IdentityRefused(f"the log here is of the other way to replicate - {data}", "set files as before")
         if not accepts(run, now.rules):
@@ -165,12 +169,6 @@ def has_changed(served: Served, data: Path) -> bool:
 def record(served: Served, data: Path) -> None:
     """Have the disk know what is served from now on."""
     replace_file(data / VERSION, msgspec.json.encode(served))
-
-
-def _is_unused(run: RunConfig, seat: Seat, data: Path) -> bool:
-    """Say whether a founder has seen no request yet, as after a typo in the first command."""
-    identity = Identity(seat.cluster, ReplicaId(seat.replica), seat.epoch, run.consensus)
-    return seat.token in seat.founders and not Stopped(data, identity).last_request()
 
 
 def _changed(before: Served, now: Served, data: Path) -> IdentityRefused:
