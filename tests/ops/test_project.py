@@ -391,7 +391,9 @@ def test_a_package_that_hatch_redirects_is_imported_from_the_place(project: Path
     assert redirected(project).variables({}, "PLACE", "app")["PYTHONPATH"] == "PLACE/src"
 
 
-@pytest.mark.parametrize("command", ["python -I a.py", ".venv/bin/python3.11 -X dev -uE a.py", "env python3 -Im shop"])
+@pytest.mark.parametrize(
+    "command", ["python -I a.py && true", ".venv/bin/python3.11 -X dev -uE a.py", "env python3 -Im shop"]
+)
 def test_a_python_that_would_import_the_users_own_source_is_refused(project: Path, command: str) -> None:
     Project(project, large=False).refuse_live_imports(command.split())
     for other in ("python a.py -I", "python -m shop -E", "perl -I lib a.pl", "python -I a.py && python b.py"):
@@ -402,5 +404,6 @@ def test_a_python_that_would_import_the_users_own_source_is_refused(project: Pat
 
 def test_so_is_a_script_that_asks_for_one(project: Path) -> None:
     (project / "serve").write_text("#!/usr/bin/python3 -E\n")
+    redirected(project).refuse_live_imports([f"{project}/serve", "run", "python", "a.py"])
     with pytest.raises(Misuse, match="with -I or -E"):
         redirected(project).refuse_live_imports([f"{project}/serve"])

@@ -56,7 +56,8 @@ FINDERS = "lib/python*/*-packages/__editable___*_finder.py"
 """What setuptools installs instead where a project has no `src`: it names each package and module by its path."""
 REDIRECTORS = "lib/python*/*-packages/_editable_impl_*.py"
 """What Hatch and PDM install on request: it names each module by its file, and each package by its `__init__.py`."""
-IGNORES_VARIABLES = re.compile(r"(?:^|[\s/])python[\d.]*(?: -[XW] \S+| -[^cm\s]\S*)* -[bBdOPqsSuv]*[EI]")
+PYTHON = re.compile(r"(?:^|[\s/])python[\d.]*(?!\S)")
+IGNORES_VARIABLES = re.compile(r"(?: -[XW] \S+| -[^cm\s]\S*)* -[bBdOPqsSuv]*[EI]")
 QUOTED_PATH = re.compile(r"'(/[^']+)'")
 
 Inode = tuple[int, int]
@@ -153,8 +154,8 @@ class Project:
 
     def refuse_live_imports(self, command: Sequence[str]) -> None:
         """Raise Misuse if the service would import the user's own source: a rebuilt copy would run what is edited."""
-        service = " ".join(command).rpartition("&&")[2]  # what comes before only prepares its start
-        is_isolated = any(map(IGNORES_VARIABLES.search, (service, _shebang(command[0]))))
+        _, *options = PYTHON.split(_shebang(command[0]) + " ".join(command))
+        is_isolated = options and IGNORES_VARIABLES.match(options[-1])  # earlier ones only prepare or launch it
         if is_isolated and (imported := self._imported(command[0], os.environ)):
             what = f"with -I or -E, Python would import from {imported[0]} itself, and not from each replica's copy"
             raise Misuse(what, "leave that option out, or install the package without -e")
