@@ -319,6 +319,8 @@ def test_an_inherited_variable_leads_to_the_stand_in(tmp_path: Path, monkeypatch
     living = drilled(tmp_path, ["app"])
     monkeypatch.setenv("DB", f"{living.app.state_dir}/a.db")
     monkeypatch.setenv("LISTEN", living.app.address)
+    monkeypatch.setenv("RETRY_MS", f"1000 {living.app.address.partition(':')[2]}")
     told = drill.stand_in_config(living, tmp_path / "drill").app
     assert told.env["DB"] == f"{told.state_dir}/a.db"
+    assert "RETRY_MS" not in told.env
     assert told.env["LISTEN"] == "127.0.0.1:{port}"

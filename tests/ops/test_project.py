@@ -201,7 +201,9 @@ def test_variables_lead_into_the_place(project: Path) -> None:
     assert found.variables({}, "PLACE", "app")["APP_ROOT_PATH"] == "PLACE"
 
 
-@pytest.mark.parametrize(("installed", "program"), [("shop", "shop"), ("python3", "env")])
+@pytest.mark.parametrize(
+    ("installed", "program"), [("shop", "shop"), ("python3", "./start"), ("shop", "cd .;env A=1 shop")]
+)
 def test_a_package_that_setuptools_finds_by_a_hook_is_imported_from_the_place(
     project: Path, installed: str, program: str
 ) -> None:

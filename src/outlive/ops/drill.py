@@ -38,10 +38,11 @@ _BEFORE_A_PORT = "|".join(
     (
         r"(?:localhost|127\.\d+\.\d+\.\d+|0\.0\.0\.0|\[::1?\]|HOST\}?|(?<![\w.\]-])(?<!\w\")):",  # this machine
         r"(?:(?<![A-Za-z])port|Port|(?<![A-Z])(?:PG)?PORT|(?i:listen)|(?<![\w-])-[lpP])[=: \0]?",  # by its name
-        r"(?:^|[ \0])(?!-)[^ \0]+[ \0]",  # a word that is no option, as in `http.server 3000`
     )
 )
 """What shows that a number is the service's port, in words joined by NUL. In `--max-items=3000` it is none."""
+_BEFORE_AN_ARGUMENT = r"(?:^|[ \0])(?!-)[^ \0]+[ \0]"
+"""A word that is no option, as in `http.server 3000`. In a variable that shows nothing: `RETRY_MS=1000 3000`."""
 
 
 def why_not(config: SidecarConfig) -> str:
@@ -128,11 +129,12 @@ def stand_in_config(config: SidecarConfig, home: Path, job: Job = "drill") -> Si
     seen = HOME if app.home else home
     place, state_dir = str(seen / "place"), None if app.state_dir is None else str(seen / "app")
     (host, port), places = split_address(app.address), {app.place: place, app.state_dir: state_dir}
-    moved = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}", port, places)
+    in_variables = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}", port, places)
+    in_command = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}|{_BEFORE_AN_ARGUMENT}", port, places)
     hook = _moving(r"(?<![\d./-])", port, places)  # one that is missed would put an old state into the living copy
     inherited = map("=".join, child_environment({}).items())
-    leading_here = [variable for variable in inherited if moved([variable]) != [variable]]
-    variables = moved([*leading_here, *map("=".join, app.env.items())])
+    leading_here = [variable for variable in inherited if in_variables([variable]) != [variable]]
+    variables = in_variables([*leading_here, *map("=".join, app.env.items())])
     return msgspec.structs.replace(
         config,
         data_dir=str(home),
@@ -145,7 +147,7 @@ def stand_in_config(config: SidecarConfig, home: Path, job: Job = "drill") -> Si
         app=msgspec.structs.replace(
             app,
             address=f"{ports.HOST}:{free.app}",
-            command=moved(app.command),
+            command=in_command(app.command),
             env=dict(variable.split("=", 1) for variable in variables) | {"OUTLIVE_REPLICA": home.name},
             start_seconds=max(app.start_seconds, step_seconds),
             state_dir=state_dir,

@@ -91,7 +91,7 @@ def _app_config(run: RunConfig, layout: Layout, port: int) -> AppConfig:
     return AppConfig(
         address=f"{HOST}:{port}",
         command=layout.words(run.command),
-        env=layout.project.variables(child_environment({}), layout.place, run.command[0]) if layout.project else {},
+        env=layout.project.variables(child_environment({}), layout.place, *run.command) if layout.project else {},
         ready=run.ready,
         start_seconds=run.start_seconds,
         pipeline=run.pipeline,

@@ -141,10 +141,10 @@ class Project:
         digests.pop(PROJECT_FILE, None)
         return _compared(digests, to, command)
 
-    def variables(self, ours: Mapping[str, str], place: str, program: str) -> dict[str, str]:
-        """Return what is different in the environment of a copy of the service, `program`, that runs in `place`."""
+    def variables(self, ours: Mapping[str, str], place: str, *command: str) -> dict[str, str]:
+        """Return what is different in the environment of a copy of the service that runs in `place`."""
         own = {name: new for name, value in ours.items() if (new := moved(value, self.root, place)) != value}
-        if imported := [moved(path, self.root, place) for path in self._imported(program, ours)]:
+        if imported := [moved(path, self.root, place) for path in self._imported(command, ours)]:
             before = own.get("PYTHONPATH", ours.get("PYTHONPATH"))
             own["PYTHONPATH"] = ":".join([before, *imported] if before else imported)
         if "APP_ROOT_PATH" not in ours and (self.root / "node_modules" / "app-root-path").exists():
@@ -156,18 +156,19 @@ class Project:
         """Raise Misuse if the service would import the user's own source: a rebuilt copy would run what is edited."""
         _, *options = PYTHON.split(_shebang(command[0]) + " ".join(command))
         is_isolated = options and IGNORES_VARIABLES.match(options[-1])  # earlier ones only prepare or launch it
-        if is_isolated and (imported := self._imported(command[0], os.environ)):
+        if is_isolated and (imported := self._imported(command, os.environ)):
             what = f"with -I or -E, Python would import from {imported[0]} itself, and not from each replica's copy"
             raise Misuse(what, "leave that option out, or install the package without -e")
 
-    def _imported(self, program: str, variables: Mapping[str, str]) -> list[str]:
+    def _imported(self, command: Sequence[str], variables: Mapping[str, str]) -> list[str]:
         """Return the directories of the project that Python imports from by their paths ("editable" packages).
 
         The environment may be in the project, or wherever the program is: Poetry and conda keep theirs elsewhere.
-        Behind `env` or a shell it is the one that is activated.
+        Behind `env` or a shell, any word may be the program. A start script gets the environment that is activated.
         """
         environments = [source for name, source, _ in self._parts if Path(name).name in LINKED]
-        programs = (shutil.which(name, path=variables.get("PATH")) for name in (program, "python3"))
+        words = (*command, *re.split(r"[\s;&'\"]+", " ".join(command)), "python3")
+        programs = (shutil.which(name, path=variables.get("PATH")) for name in dict.fromkeys(words))
         environments += [Path(found).absolute().parent.parent for found in programs if found]
         paths = dict.fromkeys(path for environment in environments for path in _editable(environment))
         return [path for path in paths if Path(path).is_relative_to(self.root)]

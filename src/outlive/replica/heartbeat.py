@@ -11,8 +11,8 @@ A write that waits shows a hang by itself: see `recovery`.
 
     who asks                       when                       with a ready path   without one
     `lack`                         at a start                 2xx                 a hang-up, or a malformed request
-    `ChildService.has_ended`       after a dropped call       the same            the same
-    `Heartbeat.is_silent_now`      if it has not ended then   any status          the same, until it has given a sign
+    `ChildService.has_ended`       after a dropped call       2xx                 either of the two
+    `Heartbeat.is_silent_now`      if it has not ended then   any status          either, until it has given a sign
     `Heartbeat`, by `gives_sign`   once a second              any status          a hang-up
 """
 
