@@ -179,7 +179,11 @@ def is_to_be_rebuilt(home: Path) -> bool:
     return WrongMark(home / "data" / "answers").at == HALF_BUILT
 
 
-def test_a_deploy_takes_its_own_state_from_a_copy_that_has_parted(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("own", "restored"), [("app/db", ["r1", "r3"]), ("app", ["r1", "r2", "r3"])])
+def test_a_deploy_takes_its_own_state_from_a_copy_that_has_parted(
+    tmp_path: Path, own: str, restored: list[str]
+) -> None:
+    """A rollback believes only a copy whose files were kept."""
     directory = RunDirectory(tmp_path)
     cluster = directory.admit(directory.cluster(3, "sync", "paxos"), Version(["one"], {}))
     for number, state in zip((1, 2, 3), (b"[1]", b"[]", b"[1]"), strict=True):
@@ -188,14 +192,14 @@ def test_a_deploy_takes_its_own_state_from_a_copy_that_has_parted(tmp_path: Path
         store.commit([Persist(1, BALLOT, [(1, value(1))], 1)])
         store.close()
         made(SnapshotStore(home / "data" / "snapshots", cluster.cluster), 1, state, cluster=cluster.cluster)
-        (home / "app").mkdir()
+        (home / own).mkdir(parents=True)
     directory.admit(cluster, Version(["two"], {}), contract=True)
     assert sorted(str(app.relative_to(tmp_path)) for app in tmp_path.rglob("app")) == [
         "before-1/r2/app",
         "r1/app",
         "r3/app",
     ]
-    for place, rebuilt in ((tmp_path, ["r2"]), (tmp_path / "before-1", ["r1", "r3"])):
+    for place, rebuilt in ((tmp_path, ["r2"]), (tmp_path / "before-1", restored)):
         assert [name for name in ("r1", "r2", "r3") if is_to_be_rebuilt(place / name)] == rebuilt
     assert directory.warnings == [
         f"r2 differed from r1 in the state, and gets its state: check that; its own is in {tmp_path}/before-1/r2"

@@ -45,6 +45,7 @@ from outlive.ops.version import (
     start_anew,
     unused,
 )
+from outlive.replica.place import Place
 from outlive.replica.stand_in import not_taken_back
 from outlive.storage import Identity
 from outlive.storage.identity import LOCK_NAME as DATA_LOCK_NAME
@@ -224,7 +225,8 @@ class RunDirectory:
             if why := before._went_on(cluster.cluster):
                 raise IdentityRefused(
                     f"{before.path.relative_to(self.path)} {why}: writes there are missing here - {self.path}",
-                    f"go on with --data-dir {before.path}; or move that elsewhere, to go on without them",
+                    f"go on with --data-dir {before.path}; or move that elsewhere, to go on without them"
+                    + ("; then first empty what the service keeps outside its directories" if cluster.contract else ""),
                 )
 
     def _went_on(self, cluster: str) -> str:
@@ -571,12 +573,16 @@ def _earlier_runs(directory: Path) -> Iterator[Path]:
 
 
 def _have_restored(replicas: Sequence[Stopped], kept: Path) -> None:
-    """Have these copies restored, and keep what their services had. The others have no files in `kept`."""
+    """Have these copies restored, and keep what their services had.
+
+    One without files in `kept` is restored there too. Its state may be in a server, where the next version changes it.
+    """
     homes = {replica.name: replica.directory.parent for replica in replicas}
     for old in kept.glob("r[0-9]*"):
         if old.name in homes:
             move_own_state(homes[old.name], old)
-        else:
+        place = Place(old / "place", RunDirectory(kept.parent).project, old / "app")
+        if not (place.uses_state_dir() or ((old / "place").exists() and place.strays())):
             mark_for_rebuild(old)
 
 

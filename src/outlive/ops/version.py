@@ -40,6 +40,7 @@ from outlive.types import Base, Batch, Index, Slot
 from outlive.wire import decode_batch
 
 STARTS_ANEW = "nothing was written yet, so this version starts with its own initial state; the last one's is in %s"
+OUTSIDE_STAYS = "; what it has kept outside its directories is yours to empty"
 NAMES_MAX = 5
 """Changed files that a refusal names."""
 COMPARED_BYTES_MAX = 32 << 20
@@ -87,6 +88,11 @@ class Stopped(NamedTuple):
         return self.directory.parent.name
 
     @property
+    def has_run(self) -> bool:
+        """Whether a sidecar has left its data here."""
+        return (self.directory / MARKER_NAME).exists()
+
+    @property
     def is_outvoted(self) -> bool:
         """Whether it is known to have another log than most."""
         return majority.is_outvoted(self.directory / majority.DIRECTORY_NAME)
@@ -111,7 +117,7 @@ class Stopped(NamedTuple):
 
     def _log(self) -> tuple[Index, list[Batch]]:
         """Return the index at which the chosen part of the log ends, and what was voted for after that."""
-        if not (self.directory / MARKER_NAME).exists():
+        if not self.has_run:
             return 0, []
         with self._store() as store:
             recovered = store.recover()
@@ -132,8 +138,7 @@ class Stopped(NamedTuple):
         return store.held if (store := self._snapshots()) else ()
 
     def _snapshots(self) -> SnapshotStore | None:
-        has_run = (self.directory / MARKER_NAME).exists()
-        return SnapshotStore(self.directory / DIRECTORY_NAME, self.identity.cluster) if has_run else None
+        return SnapshotStore(self.directory / DIRECTORY_NAME, self.identity.cluster) if self.has_run else None
 
     def misread(self, version: str, ignored: Sequence[str]) -> KeptMisread:
         """Return what it knows against the snapshots of a version."""
@@ -266,9 +271,7 @@ def drop_place(home: Path, old_project: Path, *, contract: bool) -> str:
     if not (contract and place.exists() and (strays := Place(place, old_project).strays())):
         remove_tree(place)
         return ""
-    kept = unused(home, "state")
-    kept.mkdir()
-    move_own_state(home, kept)
+    kept = put_state_aside(home)
     return f"the service wrote {strays[0]} to its working directory, so it is rebuilt; its directories are in {kept}"
 
 
@@ -278,12 +281,18 @@ def start_anew(replicas: Sequence[Stopped], *, contract: bool) -> list[str]:
     The log is not cut, so a newcomer starts with the new version's initial state. All others have to do the same.
     """
     kept = ["snapshots.unused"] if go_by_log(replicas) else []
-    for home in (replica.directory.parent for replica in startable(replicas)):
-        if contract and Place(state_dir=home / "app").uses_state_dir():
-            (to := unused(home, "state")).mkdir()
-            move_own_state(home, to)
-            kept.append(to.name)
-    return [STARTS_ANEW % " and ".join(dict.fromkeys(kept))] if kept else []
+    homes = [replica.directory.parent for replica in startable(replicas) if contract]
+    kept += [put_state_aside(home).name for home in homes if Place(state_dir=home / "app").uses_state_dir()]
+    outside = OUTSIDE_STAYS if contract else ""
+    return [STARTS_ANEW % " and ".join(dict.fromkeys(kept)) + outside] if kept else []
+
+
+def put_state_aside(home: Path) -> Path:
+    """Have a replica's service rebuilt, and return where its directories are kept."""
+    kept = unused(home, "state")
+    kept.mkdir()
+    move_own_state(home, kept)
+    return kept
 
 
 def move_own_state(home: Path, to: Path) -> None:
@@ -403,7 +412,7 @@ def go_by_snapshot(replicas: Sequence[Stopped], ignored: Sequence[str]) -> tuple
 
 def startable(replicas: Sequence[Stopped]) -> list[Stopped]:
     """Return those that will start. One with another log stays as it is: it may hold the only trace of some writes."""
-    return [replica for replica in replicas if (replica.directory / MARKER_NAME).exists() and not replica.is_outvoted]
+    return [replica for replica in replicas if replica.has_run and not replica.is_outvoted]
 
 
 def _not_shared(error: OSError) -> StorageBroken:
