@@ -14,11 +14,12 @@ from tests.storage.spoiling import BALLOT
 
 from outlive.config import AppConfig, RunConfig, SidecarConfig, SnapshotConfig
 from outlive.consensus.core import Persist
-from outlive.errors import IdentityRefused, Misuse
+from outlive.errors import IdentityRefused, Misuse, StorageBroken
 from outlive.ops import resumption, version
 from outlive.ops.rundir import RunDirectory, Trust
 from outlive.ops.version import Version
 from outlive.replica.stand_in import DrillReport
+from outlive.storage import verify
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
 from outlive.strict_toml import dump
@@ -139,3 +140,19 @@ def test_a_contract_copy_that_has_missed_a_change_loses_the_old_code(left: Left)
     run = resumption.Resumption(RunConfig(state="contract"), left.directory, print, None)
     run.prepare(left.cluster, VERSION, keep_log=False)
     assert sorted(place.parent.name for place in left.directory.path.rglob("place")) == ["r1", "r2", "state-1"]
+
+
+def test_a_log_is_verified_again_only_once_it_has_changed(left: Left, monkeypatch: pytest.MonkeyPatch) -> None:
+    replica, in_child, verified = left.replicas[0], verify.verify_in_child, []
+
+    def counted(path: Path, tag: int) -> tuple[int, ...]:
+        verified.append(path)
+        return in_child(path, tag)
+
+    monkeypatch.setattr(verify, "verify_in_child", counted)
+    assert (replica.log_start(), replica.last_request(), len(verified)) == (0, 3, 1)
+    file = replica.directory / "log" / "data.mdb"
+    file.write_bytes(bytes(file.stat().st_size))
+    with pytest.raises(StorageBroken):
+        replica.log_start()
+    assert len(verified) == 2

@@ -36,6 +36,7 @@ from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME, claimed_mode
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import DIRECTORY_NAME, NEW, Snapshot, SnapshotStore, retire
+from outlive.storage.verify import verify_once
 from outlive.types import Base, Batch, Index, Slot
 from outlive.wire import decode_batch
 
@@ -245,7 +246,7 @@ class Stopped(NamedTuple):
 
     @contextlib.contextmanager
     def _store(self) -> Iterator[LmdbStore]:
-        store = LmdbStore(self.directory, self.identity, claimed_mode(self.directory))
+        store = LmdbStore(self.directory, self.identity, claimed_mode(self.directory), verify_once)
         try:
             yield store
         finally:

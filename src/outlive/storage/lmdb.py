@@ -31,7 +31,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -64,6 +64,7 @@ from outlive.storage.room import Room, drop_ballast, room_at, take_ballast
 from outlive.storage.verify import verify_in_child
 from outlive.types import NO_BALLOT, NO_BASE, Ballot, Membership, Slot, Vote
 
+Verify = Callable[[Path, int], tuple[Slot, ...]]
 _NO_META = StoreMeta(NO_BALLOT, 0, NO_BALLOT, NO_BASE, 0, 0, 0, digest.EMPTY)
 _STOP_FIRST = "stop a replica before you move or restore its data"
 
@@ -88,7 +89,9 @@ class LmdbStore:
 
     blocks = True
 
-    def __init__(self, directory: Path, identity: Identity, mode: Mode = Mode.SYNC) -> None:
+    def __init__(
+        self, directory: Path, identity: Identity, mode: Mode = Mode.SYNC, verify: Verify = verify_in_child
+    ) -> None:
         self._tag = identity_tag(identity)
         self._mode = mode
         self._path = directory / STORE_NAME
@@ -105,7 +108,7 @@ class LmdbStore:
                 drop_ballast(directory)
             self._owner = claim(directory, identity, mode)
             held.callback(self._owner.close)
-            self._open(held)
+            self._open(held, verify)
             if mode is Mode.ASYNC:
                 self._begin_syncing(held)
             self._held = held.pop_all()
@@ -119,11 +122,11 @@ class LmdbStore:
 
     # --- opening -----------------------------------------------------------------------------------------------------
 
-    def _open(self, held: ExitStack) -> None:
+    def _open(self, held: ExitStack, verify: Verify) -> None:
         with self._fencing():
             self._path.mkdir(exist_ok=True)
             if self._file.exists() and self._file.stat().st_size:
-                self.damaged = verify_in_child(self._path, self._tag)
+                self.damaged = verify(self._path, self._tag)
             self._counter = CommitCounter(self._path / "commits", create=self._owner.fresh)
             held.callback(self._counter.close)
             self._env = open_environment(self._path, sync=self._mode is Mode.SYNC)

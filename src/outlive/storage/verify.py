@@ -22,6 +22,7 @@ page last, so that a commit cut short by a crash leaves the state before it. Dam
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import signal
@@ -37,7 +38,7 @@ from outlive.errors import StorageBroken
 from outlive.limits import LOG_DAMAGED_SLOTS_MAX, LOG_VERIFY_PROGRESS_SLOTS
 from outlive.records import StoreMeta, check_record, decode_membership, decode_meta, extend_digest, record_checksum
 from outlive.storage import digest
-from outlive.storage.environment import MEMBERSHIP_KEY, META_KEY, REJOIN, open_environment, slot_key
+from outlive.storage.environment import DATA_NAME, MEMBERSHIP_KEY, META_KEY, REJOIN, open_environment, slot_key
 from outlive.storage.salvage import put_in_place, salvage
 from outlive.types import Slot
 
@@ -50,6 +51,20 @@ class Found(NamedTuple):
     mended: StoreMeta | None
     """The meta record of a copy without the damaged records, which must then take the place of the log; None if there
     are no damaged records in it."""
+
+
+def verify_once(path: Path, tag: int) -> tuple[Slot, ...]:
+    """As `verify_in_child`, but not again while the file is unchanged. Not for a sidecar: a disk may rot unchanged.
+
+    A deploy opens each log many times within seconds, and all clients wait for it.
+    """
+    file = (path / DATA_NAME).stat()
+    return _verified(path, tag, (file.st_ino, file.st_size, file.st_ctime_ns))
+
+
+@functools.lru_cache
+def _verified(path: Path, tag: int, stamp: tuple[int, ...]) -> tuple[Slot, ...]:
+    return verify_in_child(path, tag)
 
 
 def verify_in_child(path: Path, identity_tag: int) -> tuple[Slot, ...]:
