@@ -394,11 +394,17 @@ def test_a_package_that_hatch_redirects_is_imported_from_the_place(project: Path
 
 
 @pytest.mark.parametrize(
-    "command", ["python -I a.py && true", ".venv/bin/python3.11 -X dev -uE a.py", "env python3 -Im shop"]
+    "command",
+    [
+        "python -I a.py --lang python",
+        "sh -c python -I a.py && true",
+        ".venv/bin/python3.11 -X dev -uE a.py",
+        "env python3 -Im shop",
+    ],
 )
 def test_a_python_that_would_import_the_users_own_source_is_refused(project: Path, command: str) -> None:
     Project(project, large=False).refuse_live_imports(command.split())
-    for other in ("python a.py -I", "python -m shop -E", "perl -I lib a.pl", "python -I a.py && python b.py"):
+    for other in ("python a.py -I", "python -m shop -E", "perl -I lib a.pl", "sh -c python -I a.py && python b.py"):
         redirected(project).refuse_live_imports(other.split())
     with pytest.raises(Misuse, match="with -I or -E"):
         redirected(project).refuse_live_imports(command.split())

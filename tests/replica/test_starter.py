@@ -56,7 +56,8 @@ def saves_its_index(copy: Copy, told: Callable[[int], int] = lambda index: index
 
     async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
         if request.line.startswith("GET /last-index"):
-            writer.write(http(b'{"index": %d}' % told(saved[0])))
+            is_allowed = request.fields["host"].startswith("127.0.0.1:")  # as by Django's ALLOWED_HOSTS
+            writer.write(http(b'{"index": %d}' % told(saved[0]), 200 if is_allowed else 400))
             return
         saved[0] = int(request.fields["log-index"])
         await echo(request, writer)

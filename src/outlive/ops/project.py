@@ -155,7 +155,8 @@ class Project:
     def refuse_live_imports(self, command: Sequence[str]) -> None:
         """Raise Misuse if the service would import the user's own source: a rebuilt copy would run what is edited."""
         _, *options = PYTHON.split(_shebang(command[0]) + " ".join(command))
-        is_isolated = options and IGNORES_VARIABLES.match(options[-1])  # earlier ones only prepare or launch it
+        own = 0 if PYTHON.search(command[0]) else -1  # in a shell or behind a launcher, the service comes last
+        is_isolated = options and IGNORES_VARIABLES.match(options[own])
         if is_isolated and (imported := self._imported(command, os.environ)):
             what = f"with -I or -E, Python would import from {imported[0]} itself, and not from each replica's copy"
             raise Misuse(what, "leave that option out, or install the package without -e")

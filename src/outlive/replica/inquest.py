@@ -176,7 +176,7 @@ class Inquest:
 
         self.has_sent_dummy, self._has_answered_dummy = True, False
         dummy = DUMMIES[self._dummy]
-        self._pool.call(dummy + b" HTTP/1.1\r\nHost: service\r\n\r\n", dummy.split()[0], on_answer)
+        self._pool.call(b"%b HTTP/1.1\r\nHost: %b\r\n\r\n" % (dummy, self._pool.host), dummy.split()[0], on_answer)
         await self._rest(self._cleared, limits.REST_SECONDS)
         self._dummy_at = self._last
 

@@ -49,7 +49,7 @@ SHARED = "have it keep its state in $OUTLIVE_STATE_DIR, or set snapshot.drill = 
 
 StateMode = Literal["volatile", "contract", "directory"]
 
-LAST_INDEX_CALL = b"GET /last-index HTTP/1.1\r\nHost: service\r\n\r\n"
+LAST_INDEX_CALL = b"GET /last-index HTTP/1.1\r\nHost: %b\r\n\r\n"
 
 
 class LastIndex(msgspec.Struct, frozen=True):
@@ -304,7 +304,7 @@ class Starter:
             if not answered.done():
                 answered.set_result(answer)
 
-        self._lane.call(LAST_INDEX_CALL, b"GET", on_answer)
+        self._lane.call(LAST_INDEX_CALL % self._lane.host, b"GET", on_answer)
         answer = await answered
         if isinstance(answer, CallFailed) and answer.fate is Fate.SILENT:
             await self._service.end()

@@ -65,6 +65,8 @@ class Upstream:
         """
         self.single_use = False
         """Each call gets a connection of its own: the service closes kept ones without an answer."""
+        self.host = address.encode()
+        """For the Host field of our own calls: a service may refuse any other name."""
         self._address = split_address(address)
         self._http = http
         self._connections_max = connections_max

@@ -272,6 +272,8 @@ class Copy:
         it keeps a read waiting                                yes
         it has a read or a stream                              no
         it is idle                                             yes
+
+        `Heartbeat` goes on asking a service that is silent already, whatever this says.
         """
         captured = self.checkpoints is not None and self.checkpoints.under_way
         if not self.recovery.ready or captured or self.lane.connected or self.applier.in_flight:
