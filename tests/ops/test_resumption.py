@@ -12,7 +12,7 @@ from tests.replica.parts import batch_of, command
 from tests.storage.made import made
 from tests.storage.spoiling import BALLOT
 
-from outlive.config import AppConfig, RunConfig, SidecarConfig, SnapshotConfig
+from outlive.config import RunConfig, SnapshotConfig
 from outlive.consensus.core import Persist
 from outlive.errors import IdentityRefused, Misuse, StorageBroken
 from outlive.ops import resumption, version
@@ -22,7 +22,6 @@ from outlive.replica.stand_in import DrillReport
 from outlive.storage import verify
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
-from outlive.strict_toml import dump
 from outlive.types import Vote
 
 VERSION = Version(["one"], {})
@@ -116,30 +115,16 @@ def test_a_mended_restore_reaches_the_copies_only_by_the_log(
     assert (left.replicas[0].held()[0].slot, mended.unchecked) == (start, warning)
 
 
-def test_missing_logs_do_not_pass_for_empty_ones(left: Left) -> None:
-    for replica in left.replicas:
-        shutil.rmtree(replica.directory)
-    run = resumption.Resumption(RunConfig(), left.directory, print, None)
-    with pytest.raises(IdentityRefused, match="the data of r1, r2, r3 is gone"):
-        run.prepare(msgspec.structs.replace(left.cluster, founded=True), Version(["two"], {}), keep_log=False)
-
-
-def test_a_contract_copy_that_has_missed_a_change_loses_the_old_code(left: Left) -> None:
-    config = SidecarConfig(
-        cluster="c",
-        replica=1,
-        peers={"1": "127.0.0.1:1"},
-        client="127.0.0.1:2",
-        admin="127.0.0.1:3",
-        data_dir="d",
-        app=AppConfig(address="127.0.0.1:4", command=["one"]),
+@pytest.mark.parametrize("keep_log", [False, True])
+def test_no_replica_misses_a_change_of_version(left: Left, keep_log: bool) -> None:
+    shutil.rmtree(left.replicas[2].directory)
+    run = resumption.Resumption(
+        RunConfig(snapshot=SnapshotConfig(driver="http", drill=False)), left.directory, print, None
     )
-    for replica, last in zip(left.replicas, (VERSION.digest, VERSION.digest, "older"), strict=True):
-        replica.directory.with_name("place").mkdir()
-        replica.directory.with_name("sidecar.toml").write_text(dump(msgspec.structs.replace(config, version=last)))
-    run = resumption.Resumption(RunConfig(state="contract"), left.directory, print, None)
-    run.prepare(left.cluster, VERSION, keep_log=False)
-    assert sorted(place.parent.name for place in left.directory.path.rglob("place")) == ["r1", "r2", "state-1"]
+    cluster = msgspec.structs.replace(left.cluster, founded=True)
+    run.prepare(cluster, VERSION, keep_log=keep_log)
+    with pytest.raises(IdentityRefused, match="the data of r3 is gone"):
+        run.prepare(cluster, Version(["two"], {}), keep_log=keep_log)
 
 
 def test_a_log_is_verified_again_only_once_it_has_changed(left: Left, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ from outlive.ops.version import (
     Version,
     keep_file_times,
     most_alike,
+    move_own_state,
     replace_project,
     requests_at_stake,
     share_agreed_snapshot,
@@ -215,3 +217,12 @@ def test_the_number_of_an_older_directory_is_not_used_again(tmp_path: Path) -> N
     for name in ("before-9", "before-10", "before-12.tar"):
         (tmp_path / name).mkdir()
     assert unused(tmp_path, "before").name == "before-11"
+
+
+def test_a_services_files_are_kept_on_another_file_system(tmp_path: Path) -> None:
+    (tmp_path / "app").mkdir()
+    (tmp_path / "app" / "db").write_text("state")
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as kept:
+        move_own_state(tmp_path, Path(kept))
+        assert Path(kept, "app", "db").read_text() == "state"
+    assert not (tmp_path / "app").exists()

@@ -4,8 +4,7 @@ Either may be the only one that holds an answered write. So where they differ th
 for all copies: one that started elsewhere would part from the others. The steps, in their order:
 
     when                                             then
-    half of the logs or more are gone                a deploy is refused
-    a `contract` copy has missed a change of code    it is rebuilt
+    the data of a replica is gone                    any other version is refused
     most replicas contradict the log of one          it will not start, nor get a snapshot; a deploy is refused
     --trust log                                      the snapshots are put aside, as far as all logs reach back
     there are drills                                 the last snapshot is cross-checked
@@ -19,12 +18,11 @@ A deploy takes only the check and the refusals from here. The rest is in `rundir
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable
 
 import msgspec
 
-from outlive.config import RunConfig, load_sidecar
+from outlive.config import RunConfig
 from outlive.errors import IdentityRefused, Misuse, OutliveError
 from outlive.ops.cross_check import check_snapshots, unchecked
 from outlive.ops.rundir import ClusterInfo, RunDirectory, Trust
@@ -36,7 +34,6 @@ from outlive.ops.version import (
     mark_outvoted,
     newest_snapshot,
     overwritten,
-    put_state_aside,
     share_agreed_snapshot,
     startable,
     where_parted,
@@ -51,7 +48,10 @@ CONVERTED_BEFORE = (
     "the copies go on from the state that an earlier version made of the deployed snapshot, but a new member would"
     " convert that anew - if you have changed how it is loaded since the deploy, run once with --trust log"
 )
-MISSED_A_CHANGE = "warning: %s was away when the service changed, so it is rebuilt; its directories are in %s"
+GONE_HINT = (
+    "mount its disk; if that is lost, first run the last version, and `outlive members remove %s`; if most are lost,"
+    " see docs/membership.md; --fresh drops all data"
+)
 UNLIKE_HINT = (
     "if state was lost, as by a SIGTERM to the service or a deleted file, run the last version with --trust log; to"
     " keep what a read, a timer or another environment has put there, add --trust snapshot; if it means nothing, name"
@@ -83,10 +83,8 @@ class Resumption:
         if not cluster.versions:
             return cluster
         self.replays_other_version = is_other and keep_log
-        if is_deploy and cluster.founded:
-            self._refuse_without_logs(cluster)
-        if self._run.state == "contract":
-            self._rebuild_outdated(cluster)
+        if is_other:
+            self._refuse_without_data(cluster)
         self._spare_outvoted(cluster, is_deploy=is_deploy)
         if self._trust == "log":
             self._trust_log(cluster, is_deploy=is_deploy)
@@ -102,22 +100,12 @@ class Resumption:
             self._compare(cluster)
         return cluster
 
-    def _refuse_without_logs(self, cluster: ClusterInfo) -> None:
-        """A missing log looks empty. Once its disk is mounted, the new version would execute it unasked."""
-        replicas = self._directory.stopped(cluster)
-        gone = [one.name for one in replicas if not one.has_run]
-        if 2 * len(gone) >= len(replicas):
-            what = f"the service has changed, and the data of {', '.join(gone)} is gone - {self._directory.path}"
-            raise IdentityRefused(what, "mount or restore it; if it is lost, see docs/membership.md, or add --fresh")
-
-    def _rebuild_outdated(self, cluster: ClusterInfo) -> None:
-        """A disk that was away when the version changed has the old code in its working directory."""
-        for replica in startable(self._directory.stopped(cluster)):
-            home = replica.directory.parent
-            with contextlib.suppress(Misuse):  # without its settings nothing tells, as in a `before-N`
-                last = load_sidecar(home / "sidecar.toml").version
-                if last != cluster.versions[0].digest and (home / "place").exists():
-                    self._note(MISSED_A_CHANGE % (replica.name, put_state_aside(home)))
+    def _refuse_without_data(self, cluster: ClusterInfo) -> None:
+        """A disk that is mounted later would bring the old code, snapshots and log along, and nothing would tell."""
+        for one in self._directory.stopped(cluster):
+            if cluster.has_run(one.identity.replica) and not one.has_run:
+                what = f"the service has changed, and the data of {one.name} is gone - {one.directory}"
+                raise IdentityRefused(what, GONE_HINT % one.name)
 
     def _spare_outvoted(self, cluster: ClusterInfo, *, is_deploy: bool) -> None:
         replicas = self._directory.stopped(cluster)

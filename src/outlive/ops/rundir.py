@@ -106,6 +106,10 @@ class ClusterInfo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     file_times: dict[str, int] = {}
     """By digest and name, the times that the copies saw on the project's files."""
 
+    def has_run(self, number: int) -> bool:
+        """Say whether a member is known to have had data."""
+        return self.founded if number in self.founders else number in self.joined
+
 
 class RunDirectory:
     """One data directory, seen by its supervisor or by a command that asks about it."""

@@ -271,8 +271,7 @@ class Supervisor:
         return Child(name, file, self._display, self._shared_port.fileno(), lambda: self._has_run(config.replica))
 
     def _has_run(self, number: int) -> bool:
-        earlier = self._cluster.founded if number in self._cluster.founders else number in self._cluster.joined
-        return earlier or f"r{number}" in self._heard
+        return self._cluster.has_run(number) or f"r{number}" in self._heard
 
     def _row(self, name: str, child: Child) -> dict[str, Any]:
         config = self.configs[name]

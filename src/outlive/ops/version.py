@@ -9,6 +9,7 @@ for all of the log, it is dropped, since a newcomer, or a copy whose snapshot fa
 from __future__ import annotations
 
 import contextlib
+import errno
 import hashlib
 import itertools
 import os
@@ -21,7 +22,7 @@ from typing import NamedTuple
 import msgspec
 
 from outlive.consensus.core import Persist
-from outlive.durable import empty_directory, fsync_path, remove_tree
+from outlive.durable import copy_tree, empty_directory, fsync_path, remove_tree, sync_file_system
 from outlive.errors import StorageBroken
 from outlive.ordering import Delivered
 from outlive.ordering.history import History
@@ -272,7 +273,7 @@ def drop_place(home: Path, old_project: Path, *, contract: bool) -> str:
     if not (contract and place.exists() and (strays := Place(place, old_project).strays())):
         remove_tree(place)
         return ""
-    kept = put_state_aside(home)
+    kept = _put_state_aside(home)
     return f"the service wrote {strays[0]} to its working directory, so it is rebuilt; its directories are in {kept}"
 
 
@@ -283,12 +284,12 @@ def start_anew(replicas: Sequence[Stopped], *, contract: bool) -> list[str]:
     """
     kept = ["snapshots.unused"] if go_by_log(replicas) else []
     homes = [replica.directory.parent for replica in startable(replicas) if contract]
-    kept += [put_state_aside(home).name for home in homes if Place(state_dir=home / "app").uses_state_dir()]
+    kept += [_put_state_aside(home).name for home in homes if Place(state_dir=home / "app").uses_state_dir()]
     outside = OUTSIDE_STAYS if contract else ""
     return [STARTS_ANEW % " and ".join(dict.fromkeys(kept)) + outside] if kept else []
 
 
-def put_state_aside(home: Path) -> Path:
+def _put_state_aside(home: Path) -> Path:
     """Have a replica's service rebuilt, and return where its directories are kept."""
     kept = unused(home, "state")
     kept.mkdir()
@@ -300,8 +301,19 @@ def move_own_state(home: Path, to: Path) -> None:
     """Move the directories of a replica's service away, and have it rebuilt."""
     mark_for_rebuild(home)
     for own in filter(Path.exists, (home / "app", home / "place")):  # the place last: it tells that this is to be done
-        own.rename(to / own.name)
+        _move(own, to / own.name)
     fsync_path(home)
+
+
+def _move(directory: Path, to: Path) -> None:
+    try:
+        directory.rename(to)
+    except OSError as error:
+        if error.errno != errno.EXDEV:  # each replica may have a disk of its own
+            raise
+        copy_tree(directory, to)
+        sync_file_system(to)
+        remove_tree(directory)
 
 
 def mark_for_rebuild(home: Path) -> None:
