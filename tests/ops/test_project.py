@@ -397,14 +397,14 @@ def test_a_package_that_hatch_redirects_is_imported_from_the_place(project: Path
     "command",
     [
         "python -I a.py --lang python",
-        "sh -c python -I a.py && true",
+        "sh -c python -I a.py | python log.py",
         ".venv/bin/python3.11 -X dev -uE a.py",
         "env python3 -Im shop",
     ],
 )
 def test_a_python_that_would_import_the_users_own_source_is_refused(project: Path, command: str) -> None:
     Project(project, large=False).refuse_live_imports(command.split())
-    for other in ("python a.py -I", "python -m shop -E", "perl -I lib a.pl", "sh -c python -I a.py && python b.py"):
+    for other in ("python a.py -I", "python -m shop -E", "perl -I lib a.pl"):
         redirected(project).refuse_live_imports(other.split())
     with pytest.raises(Misuse, match="with -I or -E"):
         redirected(project).refuse_live_imports(command.split())
@@ -412,6 +412,5 @@ def test_a_python_that_would_import_the_users_own_source_is_refused(project: Pat
 
 def test_so_is_a_script_that_asks_for_one(project: Path) -> None:
     (project / "serve").write_text("#!/usr/bin/python3 -E\n")
-    redirected(project).refuse_live_imports([f"{project}/serve", "run", "python", "a.py"])
     with pytest.raises(Misuse, match="with -I or -E"):
-        redirected(project).refuse_live_imports([f"{project}/serve"])
+        redirected(project).refuse_live_imports([f"{project}/serve", "--lang", "python"])

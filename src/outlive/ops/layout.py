@@ -24,9 +24,9 @@ SHARED = (
 )
 """Settings that a sidecar takes as they are."""
 OWN_NAMES = re.compile(
-    r"(?:app|place|sidecar\.toml)(?:\.(?:new|old|made|restoring|replaced))?|data|log(?:\.1)?|state-\d+"
+    r"(?:app|place|sidecar\.toml)(?:\.(?:new|old|made|restoring|replaced))?|data|log(?:\.1)?|state-\d+|lost\+found"
 )
-"""All that a run by requests puts into a replica's directory."""
+"""All that a run by requests puts into a replica's directory, and what a disk of its own has there."""
 FOREIGN_NAMED = 3
 
 

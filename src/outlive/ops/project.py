@@ -56,8 +56,7 @@ FINDERS = "lib/python*/*-packages/__editable___*_finder.py"
 """What setuptools installs instead where a project has no `src`: it names each package and module by its path."""
 REDIRECTORS = "lib/python*/*-packages/_editable_impl_*.py"
 """What Hatch and PDM install on request: it names each module by its file, and each package by its `__init__.py`."""
-PYTHON = re.compile(r"(?:^|[\s/])python[\d.]*(?!\S)")
-IGNORES_VARIABLES = re.compile(r"(?: -[XW] \S+| -[^cm\s]\S*)* -[bBdOPqsSuv]*[EI]")
+IGNORES_VARIABLES = re.compile(r"(?:^|[\s/])python[\d.]*(?: -[XW] \S+| -[^cm\s]\S*)* -[bBdOPqsSuv]*[EI]")
 QUOTED_PATH = re.compile(r"'(/[^']+)'")
 
 Inode = tuple[int, int]
@@ -153,13 +152,14 @@ class Project:
         return own | {"PWD": place, "PYTHONDONTWRITEBYTECODE": "1"}
 
     def refuse_live_imports(self, command: Sequence[str]) -> None:
-        """Raise Misuse if the service would import the user's own source: a rebuilt copy would run what is edited."""
-        _, *options = PYTHON.split(_shebang(command[0]) + " ".join(command))
-        own = 0 if PYTHON.search(command[0]) else -1  # in a shell or behind a launcher, the service comes last
-        is_isolated = options and IGNORES_VARIABLES.match(options[own])
+        """Raise Misuse if the service would import the user's own source: a rebuilt copy would run what is edited.
+
+        A helper counts too: nothing tells which Python of a command is the service.
+        """
+        is_isolated = IGNORES_VARIABLES.search(_shebang(command[0]) + " ".join(command))
         if is_isolated and (imported := self._imported(command, os.environ)):
             what = f"with -I or -E, Python would import from {imported[0]} itself, and not from each replica's copy"
-            raise Misuse(what, "leave that option out, or install the package without -e")
+            raise Misuse(what, "take that option out of the command or its #! line, or install the package without -e")
 
     def _imported(self, command: Sequence[str], variables: Mapping[str, str]) -> list[str]:
         """Return the directories of the project that Python imports from by their paths ("editable" packages).
