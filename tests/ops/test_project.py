@@ -359,6 +359,8 @@ def test_a_hidden_directory_counts_if_the_command_names_it(
         ("../templates/", "/srv/www/templates/"),
         ("../a:../../b", "/srv/www/a:/srv/b"),
         ("../shop/data/.{port}.db", "/place/data/.{port}.db"),
+        ("http://localhost:{port}/srv/www/shop/state", "http://localhost:{port}/srv/www/shop/state"),
+        ("${PATH:+$PATH:}/srv/www/shop/bin", "${PATH:+$PATH:}/place/bin"),
         ("--cache=../cache", "--cache=../cache"),
         ("cd web && node ../shop/server.js", "cd web && node ../shop/server.js"),
         ("/srv/www/shop@shared/x", "/srv/www/shop@shared/x"),

@@ -130,3 +130,11 @@ async def test_early_hints_do_not_change_a_sample(pages: Pages) -> None:
     (plain,) = await asyncio.to_thread(samples.take, 1)
     pages.page = b"HTTP/1.1 103 Early Hints\r\nLink: </app.css>\r\n\r\n" * 2 + pages.page
     assert await asyncio.to_thread(samples.take, 1) == (plain,)
+
+
+@pytest.mark.parametrize("condition", ["If-Match", "If-None-Match", "If-Modified-Since", "If-Unmodified-Since"])
+async def test_a_sample_is_asked_without_its_clients_condition(pages: Pages, condition: str) -> None:
+    samples = Samples(pages.address)
+    samples.hear([get("/stock").head + f"{condition}: x\r\n".encode()])
+    assert await asyncio.to_thread(samples.take, 1)
+    assert not any(condition.lower() in request.fields for request in pages.got)

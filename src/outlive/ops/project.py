@@ -321,7 +321,7 @@ def _to_work(name: str) -> str:
 def moved(text: str, root: Path, place: str) -> str:
     """Return `text` with paths into the project leading into `place`, and those that climb out of it made whole.
 
-    The host in a URL is no path, though http://app looks like the project /app.
+    The host in a URL is no path, though http://app looks like the project /app. Nor does one start at `{dir}/app`.
     """
     if re.match("-[A-Za-z]/", text):  # a short option, and its value without a space
         return text[:2] + moved(text[2:], root, place)
@@ -331,7 +331,7 @@ def moved(text: str, root: Path, place: str) -> str:
         text = re.sub(rf"(?<![\w/.-]){from_home}(?![\w.-])", lambda _: str(root), text)
     text = ABSOLUTE.sub(lambda path: _without_link(path[0], root), text)
     text = ODD_ABSOLUTE.sub(lambda path: _without_odd_link(path[0], root), text)
-    return re.sub(rf"(?<![\w.-])(?<!:/){re.escape(str(root))}(?![\w.@+-])", lambda _: place, text)
+    return re.sub(rf"(?<![\w.-])(?<!:/|\w}}){re.escape(str(root))}(?![\w.@+-])", lambda _: place, text)
 
 
 def _made_whole(path: re.Match[str], root: Path) -> str:

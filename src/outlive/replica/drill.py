@@ -11,9 +11,9 @@ equal. It takes place in a process of its own; here is decided when, and what fo
 Which replica it falls to is drawn, with the last proven snapshot as the seed, so that they agree without a word. Where
 two think that it is theirs, only time is lost. Where there can be no drills, every snapshot counts as proven.
 
-The leader holds no drills unless it is alone, and a replica with a full disk holds none. Their copies are checked only
-as the peer. As a rule the peer is whoever offers a snapshot first, so one that is always second would never be checked.
-Therefore a drill waits for a peer that is overdue (`_overdue`).
+The leader holds no drills while it hears a peer, and a replica with a full disk holds none. Their copies are checked
+only as the peer. As a rule the peer is whoever offers a snapshot first, so one that is always second would never be
+checked. Therefore a drill waits for a peer that is overdue (`_overdue`).
 """
 
 from __future__ import annotations

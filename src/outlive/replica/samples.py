@@ -34,8 +34,8 @@ ANSWER, KEY_ORDER, NO_ANSWER = "its answer", "the order of its keys", "which get
 _TURNED_AWAY = (302, 303, 307, 401, 403, 429)
 """A session may have expired since, which says nothing of the state."""
 _NOT_UP = (0, 502, 503, 504)
-_ENCODINGS = re.compile(rb"^accept-encoding:.*\n", re.IGNORECASE | re.MULTILINE)
-"""Left out, since gzip writes the time into what it packs."""
+_LEFT_OUT = re.compile(rb"^(?:accept-encoding|if-[\w-]*(?:match|since)):.*\n", re.IGNORECASE | re.MULTILINE)
+"""gzip writes the time into what it packs. A condition may go by a file's time, which a restore does not keep."""
 
 
 class Probed(NamedTuple):
@@ -145,7 +145,7 @@ class Samples:
         until, body = time.monotonic() + seconds, bytearray()
         try:
             with socket.create_connection(self._address, seconds) as connection:
-                connection.sendall(_ENCODINGS.sub(b"", request))
+                connection.sendall(_LEFT_OUT.sub(b"", request))
                 with FinalResponse(connection) as response:
                     response.begin()
                     while piece := response.read1(limits.RESPONSE_BODY_BYTES_MAX - len(body)):

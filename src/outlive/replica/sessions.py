@@ -2,7 +2,7 @@
 
 Within the window that P4 promises, which commands it lets through follows from the log alone, so every replica
 executes the same ones. Only the outcomes may differ: a copy that lost an answer, or left a failed command out, keeps a
-stand-in for it. Windows are counted in index positions, never in time. A command is judged when its turn comes, not
+placeholder for it. Windows are counted in index positions, never in time. A command is judged when its turn comes, not
 when it is submitted, for only then is it certain what came before it.
 
 What may have been forgotten is refused, not executed (Ongaro, "Consensus", §6.3: an expired session). An outcome goes
