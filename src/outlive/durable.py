@@ -59,6 +59,16 @@ def remove_tree(path: Path) -> None:
         shutil.rmtree(path)
 
 
+def discard_tree(path: Path) -> None:
+    """As `remove_tree`, but it loses its name first: half a directory could pass for a whole one at the next start."""
+    old = path.with_name(path.name + ".old")
+    remove_tree(old)
+    if path.exists():
+        path.rename(old)
+        fsync_path(path.parent)
+        remove_tree(old)
+
+
 def _flatten(root: Path) -> None:
     """Make all directories below `root` writable, and move them up into it."""
     root.chmod(0o700)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from tests.ops.test_compose import config
 from tests.replica.parts import batch_of, command
 from tests.storage.made import made
 from tests.storage.spoiling import BALLOT
@@ -18,10 +19,12 @@ from outlive.errors import IdentityRefused, Misuse, StorageBroken
 from outlive.ops import resumption, version
 from outlive.ops.rundir import RunDirectory, Trust
 from outlive.ops.version import Version
+from outlive.replica.place import Place
 from outlive.replica.stand_in import DrillReport
 from outlive.storage import verify
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
+from outlive.strict_toml import dump
 from outlive.types import Vote
 
 VERSION = Version(["one"], {})
@@ -141,3 +144,18 @@ def test_a_log_is_verified_again_only_once_it_has_changed(left: Left, monkeypatc
     with pytest.raises(StorageBroken):
         replica.log_start()
     assert len(verified) == 2
+
+
+def test_a_copy_that_has_missed_a_version_gets_its_code_and_no_other_is_touched(left: Left) -> None:
+    (project := left.directory.project).mkdir()
+    (project / "app.py").write_text("new")
+    homes = [replica.directory.parent for replica in left.replicas[:2]]
+    for home, ran, text in zip(homes, ("earlier", VERSION.digest), ("older", "its own"), strict=True):
+        (home / "sidecar.toml").write_text(dump(config(home, version=ran)))
+        (home / "place").mkdir()
+        (home / "place" / "app.py").write_text(text)
+    run = RunConfig(state="contract", snapshot=SnapshotConfig(driver="http", drill=False))
+    resumption.Resumption(run, left.directory, print, None).prepare(left.cluster, VERSION, keep_log=False)
+    for home in homes:
+        Place(home / "place", project, lasting=True).prepare()
+    assert [(home / "place" / "app.py").read_text() for home in homes] == ["new", "its own"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import tempfile
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from outlive.consensus.core import Persist
 from outlive.ops.version import (
     Stopped,
     Version,
+    drop_place,
     keep_file_times,
     most_alike,
     move_own_state,
@@ -226,3 +228,21 @@ def test_a_services_files_are_kept_on_another_file_system(tmp_path: Path) -> Non
         move_own_state(tmp_path, Path(kept))
         assert Path(kept, "app", "db").read_text() == "state"
     assert not (tmp_path / "app").exists()
+
+
+def test_a_deploy_that_is_broken_off_leaves_no_half_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def remove_half(directory: Path) -> None:
+        (directory / "prices").unlink()
+        raise KeyboardInterrupt
+
+    (project := tmp_path / "project").mkdir()
+    (project / "prices").write_text("7")
+    (place := Place(tmp_path / "place", project, lasting=True)).prepare()
+    monkeypatch.setattr(shutil, "rmtree", remove_half)
+    with pytest.raises(KeyboardInterrupt):
+        drop_place(tmp_path, project, contract=True)
+    monkeypatch.undo()
+    place.prepare()
+    assert (tmp_path / "place" / "prices").read_text() == "7"
+    drop_place(tmp_path, project, contract=True)
+    assert not (tmp_path / "place.old").exists()

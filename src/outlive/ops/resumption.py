@@ -5,6 +5,7 @@ for all copies: one that started elsewhere would part from the others. The steps
 
     when                                             then
     the data of a replica is gone                    any other version is refused
+    a `contract` copy last ran an earlier version    it gets the present code, and is rebuilt if that differs
     most replicas contradict the log of one          it will not start, nor get a snapshot; a deploy is refused
     --trust log                                      the snapshots are put aside, as far as all logs reach back
     there are drills                                 the last snapshot is cross-checked
@@ -19,15 +20,17 @@ A deploy takes only the check and the refusals from here. The rest is in `rundir
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 
 import msgspec
 
-from outlive.config import RunConfig
+from outlive.config import ConfigRefused, RunConfig, load_sidecar
 from outlive.errors import IdentityRefused, Misuse, OutliveError
 from outlive.ops.cross_check import check_snapshots, unchecked
 from outlive.ops.rundir import ClusterInfo, RunDirectory, Trust
 from outlive.ops.version import (
     Version,
+    drop_place,
     go_by_log,
     go_by_snapshot,
     leaves_state_out,
@@ -48,6 +51,7 @@ CONVERTED_BEFORE = (
     "the copies go on from the state that an earlier version made of the deployed snapshot, but a new member would"
     " convert that anew - if you have changed how it is loaded since the deploy, run once with --trust log"
 )
+MISSED_VERSION = "has missed a change of version, so it is rebuilt; its directories are in the newest"
 GONE_HINT = (
     "mount its disk; if that is lost, first run the last version, and `outlive members remove %s`; if most are lost,"
     " see docs/membership.md; --fresh drops all data"
@@ -85,6 +89,8 @@ class Resumption:
         self.replays_other_version = is_other and keep_log
         if is_other:
             self._refuse_without_data(cluster)
+        elif self._run.state == "contract":  # any other copy gets the code anew at each start
+            self._drop_old_code(cluster, version)
         self._spare_outvoted(cluster, is_deploy=is_deploy)
         if self._trust == "log":
             self._trust_log(cluster, is_deploy=is_deploy)
@@ -106,6 +112,12 @@ class Resumption:
             if cluster.has_run(one.identity.replica) and not one.has_run:
                 what = f"the service has changed, and the data of {one.name} is gone - {one.directory}"
                 raise IdentityRefused(what, GONE_HINT % one.name)
+
+    def _drop_old_code(self, cluster: ClusterInfo, version: Version) -> None:
+        """A disk may have been away all the same, if older files of its replica lie below the mount point."""
+        for home in (one.directory.parent for one in startable(self._directory.stopped(cluster))):
+            if _ran_other_version(home, version) and drop_place(home, self._directory.project, contract=True):
+                self._note(f"warning: {home.name} {MISSED_VERSION} {home}/state-N")
 
     def _spare_outvoted(self, cluster: ClusterInfo, *, is_deploy: bool) -> None:
         replicas = self._directory.stopped(cluster)
@@ -171,6 +183,13 @@ class Resumption:
             self.differed = where_parted(self._directory.stopped(cluster), self._ignored)
         except (OutliveError, OSError) as error:  # as for a full disk
             self._note(f"warning: the last snapshots can't be compared: {error}")
+
+
+def _ran_other_version(home: Path, version: Version) -> bool:
+    try:
+        return load_sidecar(home / "sidecar.toml").version not in ("", version.digest)
+    except ConfigRefused:
+        return False  # as in a `before-N`, which has no such file
 
 
 def restore_settings(run: RunConfig) -> list[str]:

@@ -22,7 +22,7 @@ from typing import NamedTuple
 import msgspec
 
 from outlive.consensus.core import Persist
-from outlive.durable import copy_tree, empty_directory, fsync_path, remove_tree, sync_file_system
+from outlive.durable import copy_tree, discard_tree, empty_directory, fsync_path, remove_tree, sync_file_system
 from outlive.errors import StorageBroken
 from outlive.ordering import Delivered
 from outlive.ordering.history import History
@@ -271,7 +271,7 @@ def drop_place(home: Path, old_project: Path, *, contract: bool) -> str:
         mark_for_rebuild(home)
         remove_tree(home / "app")
     if not (contract and place.exists() and (strays := Place(place, old_project).strays())):
-        remove_tree(place)
+        discard_tree(place)
         return ""
     kept = _put_state_aside(home)
     return f"the service wrote {strays[0]} to its working directory, so it is rebuilt; its directories are in {kept}"
@@ -313,7 +313,7 @@ def _move(directory: Path, to: Path) -> None:
             raise
         copy_tree(directory, to)
         sync_file_system(to)
-        remove_tree(directory)
+        discard_tree(directory)
 
 
 def mark_for_rebuild(home: Path) -> None:
@@ -355,10 +355,8 @@ def replace_project(project: Path, draft: Path, homes: Iterable[Path]) -> None:
     has_changed = bool(Place(draft, project).strays())
     for place in (home / "place" for home in homes):
         if has_changed and place.exists() and not Place(place, project).strays():
-            old = place.with_suffix(".old")  # half a directory would pass for what the service has left
-            remove_tree(old)
-            remove_tree(place.rename(old))
-    remove_tree(project)
+            discard_tree(place)
+    discard_tree(project)
     draft.rename(project)
 
 
