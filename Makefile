@@ -29,9 +29,10 @@ chat-classic: ## run the chat on Kafka, RabbitMQ, Redis, PostgreSQL, until Ctrl-
 	$(MAKE) -C apps/chat build servers
 	apps/chat/run classic
 
+# Four workers for two cores, since tests often wait. Each takes neighbouring tests, which share what is costly to set up.
 test: $(INSTALLED) ## run all tests but the slow ones, in under 10 minutes (TESTS=... names some, slow ones too)
 	@.ci/ensure node $(if $(TESTS),nft strace ip)
-	$(BIN)/python -m pytest $(or $(TESTS),-m "not slow" --numprocesses 3 --dist loadgroup)
+	$(BIN)/python -m pytest $(or $(TESTS),-m "not slow" --numprocesses 4 --dist worksteal)
 
 test-slow: $(INSTALLED) ## run what `make test` leaves out: chaos, faults, Kubernetes, and the chat with its servers and browsers
 	@.ci/ensure node nft strace ip

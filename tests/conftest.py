@@ -1,4 +1,4 @@
-"""How `make test` shares the tests among its workers: three for two cores, since they often wait."""
+"""Settings for all tests, and which directories `make test` leaves out."""
 
 from __future__ import annotations
 
@@ -18,9 +18,7 @@ SLOW = ("services", "machines", "kubernetes")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Give a file's tests to one worker: they may share what is costly to set up."""
     for item in items:
         if item.path.parent.name in SLOW:
             item.add_marker(pytest.mark.slow)
-        item.add_marker(pytest.mark.xdist_group(str(item.path)))
     gc.freeze()  # or each full collection looks at 8,000 tests and their modules again

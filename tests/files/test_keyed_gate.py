@@ -190,8 +190,9 @@ async def test_half_a_request_ends_with_its_client(echo: Echo, before: bytes) ->
     assert b"/b" not in echo.heard
 
 
-async def test_a_drain_waits_for_a_write_with_a_key(echo: Echo) -> None:
+async def test_a_drain_waits_for_a_write_with_a_key(echo: Echo, monkeypatch: pytest.MonkeyPatch) -> None:
     """This body is shorter than the service waits for."""
+    monkeypatch.setattr(limits, "LEADERLESS_SECONDS_MAX", 1)  # afterwards the door looks this long for another gate
     _, writer = await asyncio.open_connection(*echo.house.address)
     writer.write(WRITE.replace(b"3\r\n\r\none", b"1\r\n\r\no"))
     await until(lambda: echo.gate.under_way)

@@ -6,13 +6,17 @@ import json
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import psutil
-from tests.e2e.harness import eventually
+from tests.e2e import harness
 from tests.faults.network import run
 from tests.kubernetes.images import HERE, OUTLIVE, ROOT
+
+eventually = partial(harness.eventually, pause_seconds=1)
+"""Most looks start kubectl. With the usual pause, they would take a whole processor from what they wait for."""
 
 
 class Kube:

@@ -9,10 +9,10 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from tests.e2e.harness import PersistentClient, eventually
+from tests.e2e.harness import PersistentClient
 from tests.e2e.writer import Writer, read
 from tests.kubernetes import images
-from tests.kubernetes.harness import Kube, Release
+from tests.kubernetes.harness import Kube, Release, eventually
 
 pytestmark = pytest.mark.timeout(900)
 
