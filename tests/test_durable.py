@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from outlive.durable import remove_tree, replace_file
+from outlive.durable import discard_tree, remove_tree, replace_file
 
 
 def test_a_file_is_replaced_whole(tmp_path: Path) -> None:
@@ -51,3 +51,10 @@ def test_a_tree_of_any_depth_is_removed_and_no_link_is_followed(tmp_path: Path) 
         top.rename(tree)
     remove_tree(tree)
     assert (tree.exists(), kept.exists()) == (False, True)
+
+
+def test_of_a_linked_directory_only_the_link_is_discarded(tmp_path: Path) -> None:
+    (tmp_path / "disk" / "state").mkdir(parents=True)
+    (tmp_path / "place").symlink_to("disk")
+    discard_tree(tmp_path / "place")
+    assert [path.name for path in tmp_path.rglob("*")] == ["disk", "state"]

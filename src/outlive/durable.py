@@ -61,9 +61,11 @@ def remove_tree(path: Path) -> None:
 
 def discard_tree(path: Path) -> None:
     """As `remove_tree`, but it loses its name first: half a directory could pass for a whole one at the next start."""
-    old = path.with_name(path.name + ".old")
+    old = path.with_name(path.name + ".discarded")
     remove_tree(old)
-    if path.exists():
+    if path.is_symlink():
+        path.unlink()  # what it leads to is not ours
+    elif path.exists():
         path.rename(old)
         fsync_path(path.parent)
         remove_tree(old)

@@ -245,4 +245,4 @@ def test_a_deploy_that_is_broken_off_leaves_no_half_project(tmp_path: Path, monk
     place.prepare()
     assert (tmp_path / "place" / "prices").read_text() == "7"
     drop_place(tmp_path, project, contract=True)
-    assert not (tmp_path / "place.old").exists()
+    assert not (tmp_path / "place.discarded").exists()

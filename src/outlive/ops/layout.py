@@ -24,7 +24,8 @@ SHARED = (
 )
 """Settings that a sidecar takes as they are."""
 OWN_NAMES = re.compile(
-    r"(?:app|place|sidecar\.toml)(?:\.(?:new|old|made|restoring|replaced))?|data|log(?:\.1)?|state-\d+|lost\+found"
+    r"(?:app|place|sidecar\.toml)(?:\.(?:new|discarded|made|restoring|replaced))?"
+    r"|data|log(?:\.1)?|state-\d+|lost\+found"
 )
 """All that a run by requests puts into a replica's directory, and what a disk of its own has there."""
 FOREIGN_NAMED = 3
