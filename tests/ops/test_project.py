@@ -416,3 +416,8 @@ def test_so_is_a_script_that_asks_for_one(project: Path) -> None:
     (project / "serve").write_text("#!/usr/bin/python3 -E\n")
     with pytest.raises(Misuse, match="with -I or -E"):
         redirected(project).refuse_live_imports([f"{project}/serve", "--lang", "python"])
+
+
+@pytest.mark.parametrize("start", ["{dir}", '"{dir}"', '"$STATE"', "${STATE}", "$(pwd)", '"$(pwd)"', "~"])
+def test_the_end_of_another_path_is_not_the_project(start: str) -> None:
+    assert moved(f'cp {start}/app/db -t"/app"', Path("/app"), "/place") == f'cp {start}/app/db -t"/place"'

@@ -138,3 +138,13 @@ async def test_a_sample_is_asked_without_its_clients_condition(pages: Pages, con
     samples.hear([get("/stock").head + f"{condition}: x\r\n".encode()])
     assert await asyncio.to_thread(samples.take, 1)
     assert not any(condition.lower() in request.fields for request in pages.got)
+
+
+async def test_a_service_that_still_loads_is_waited_for(pages: Pages, tmp_path: Path) -> None:
+    samples, snapshot = Samples(pages.address), made(SnapshotStore(tmp_path, CLUSTER), 1)
+    samples.note(get("/stock"))
+    snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=await asyncio.to_thread(samples.take, 1))
+    assert snapshot.manifest.samples
+    asyncio.get_running_loop().call_later(0.3, setattr, pages, "page", pages.page)
+    pages.page = http(b"loading", 503)
+    assert await asyncio.to_thread(samples.differing, snapshot) is None

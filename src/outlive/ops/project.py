@@ -44,6 +44,8 @@ ABSOLUTE = re.compile(r"(?<![\w.}-])(?<!:/)(?:/[\w.-]+)+")
 ODD_ABSOLUTE = re.compile(r"(?<![\w.}-])(?<!:/)(?:/[^/:;=\n'\"]*[^/:;=\s'\"])+")
 """With spaces and signs in its names. It may run on into the next word, so it can't replace the one above."""
 CLIMBING = re.compile(r"(?:(?<![\w./}-])|(?<=:///))\.\.(?=/)(?:/+[^\s/:;,?&|<>'\"]+)*")
+EXPANDED = r"""(?:\$\w+|\w}|\))["']?|~"""
+"""The end of a placeholder, or of what a shell expands. A slash after that goes on with another path."""
 NOT_COMPARED = re.compile(r"(?:^|/)(?:\.[^/]*/|(?:[^/]+~|#[^/]+#|\.#[^/]+|\.[^/]+\.sw[o-p]|\.DS_Store)$)")
 """Found in the name of what lies in a hidden directory, and of an editor's backup, lock or swap file."""
 HIDDEN_NAME = re.compile(r"(?:(?<![\w.-])|(?<= -\w))\.[\w.-]+")
@@ -321,7 +323,7 @@ def _to_work(name: str) -> str:
 def moved(text: str, root: Path, place: str) -> str:
     """Return `text` with paths into the project leading into `place`, and those that climb out of it made whole.
 
-    The host in a URL is no path, though http://app looks like the project /app. Nor does one start at `{dir}/app`.
+    The host in a URL is no path, though http://app looks like the project /app.
     """
     if re.match("-[A-Za-z]/", text):  # a short option, and its value without a space
         return text[:2] + moved(text[2:], root, place)
@@ -331,7 +333,8 @@ def moved(text: str, root: Path, place: str) -> str:
         text = re.sub(rf"(?<![\w/.-]){from_home}(?![\w.-])", lambda _: str(root), text)
     text = ABSOLUTE.sub(lambda path: _without_link(path[0], root), text)
     text = ODD_ABSOLUTE.sub(lambda path: _without_odd_link(path[0], root), text)
-    return re.sub(rf"(?<![\w.-])(?<!:/|\w}}){re.escape(str(root))}(?![\w.@+-])", lambda _: place, text)
+    named = rf"({EXPANDED})?(?<![\w.-])(?<!:/){re.escape(str(root))}(?![\w.@+-])"
+    return re.sub(named, lambda path: path[0] if path[1] else place, text)
 
 
 def _made_whole(path: re.Match[str], root: Path) -> str:

@@ -106,7 +106,7 @@ def _make(directory: Path, contents: Path | None, *, durable: bool) -> None:
     """Make a directory that is empty, or holds what `contents` does; whole or not at all.
 
     One that is not made anew at each start has to be `durable` before it has its name: after a power cut the files
-    might be there and be empty.
+    might be there and be empty. If the removal of such a one is broken off, its `wrong_mark` has it emptied again.
     """
     new = directory.with_name(directory.name + ".new")
     for old in (new, directory):

@@ -293,7 +293,7 @@ class Recovery:
     async def _catch_up(self) -> str:
         """Become ready once this copy is level with the others, and again each time that it fell behind.
 
-        Returns why to rebuild it, if an inquest has sent it a dummy.
+        Returns why to rebuild it, if an inquest has sent it a dummy: a request of our own in place of a command.
         """
         while self._inquest.open:
             await self._inquest.go_on()

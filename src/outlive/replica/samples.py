@@ -103,10 +103,11 @@ class Samples:
 
     def differing(self, snapshot: Snapshot) -> Difference | None:
         """Return the first of a snapshot's reads that the service now gives another answer to. Blocks."""
+        loaded_by = time.monotonic() + limits.WARM_UP_SECONDS
         for head, expected in snapshot.manifest.samples:
             if not self._may_ask(head):
                 continue
-            status, digest = self._ask(read_bytes(head, snapshot.index, b""), limits.STATE_SILENCE_SECONDS_MAX)
+            status, digest = self._ask_once_loaded(read_bytes(head, snapshot.index, b""), loaded_by)
             digest = digest[: len(expected)]  # an older snapshot has no hash of the type
             if status not in _TURNED_AWAY and (status, digest) != (200, expected):
                 reordered = status == 200 and digest[HASH_BYTES:] == expected[HASH_BYTES:]
@@ -114,6 +115,14 @@ class Samples:
                 if not self._is_ignored(place):
                     return place
         return None
+
+    def _ask_once_loaded(self, request: bytes, loaded_by: float) -> tuple[int, bytes]:
+        """A service that has just started may say 503. If that counted, its version would be in doubt for good."""
+        while True:
+            status, digest = self._ask(request, limits.STATE_SILENCE_SECONDS_MAX)
+            if status != 503 or time.monotonic() > loaded_by:
+                return status, digest
+            time.sleep(limits.SWEEP_SECONDS)
 
     def probe(self, heads: Sequence[bytes], index: Index, seconds: float) -> list[Probed | None]:
         """Return the answers to reads, up to the first that is UNANSWERED: that may have ended the service. Blocks."""

@@ -533,7 +533,10 @@ async def _wrong_write(
 
 
 async def _wrong_read(replay: Replay, replay_without: ReplayWithout) -> Difference | None:
-    """Return the read that a replay got wrong. One without an answer is tried again, in case of a kill."""
+    """Return the read that a replay got wrong. One without an answer is tried again, in case of a kill.
+
+    If it gets none twice, that is a wrong answer, which `misread` holds against this version for good.
+    """
     first = replay.misread
     if first is None or first.at != NO_ANSWER:
         return first
