@@ -421,3 +421,24 @@ def test_so_is_a_script_that_asks_for_one(project: Path) -> None:
 @pytest.mark.parametrize("start", ["{dir}", '"{dir}"', '"$STATE"', "${STATE}", "$(pwd)", '"$(pwd)"', "~"])
 def test_the_end_of_another_path_is_not_the_project(start: str) -> None:
     assert moved(f'cp {start}/app/db -t"/app"', Path("/app"), "/place") == f'cp {start}/app/db -t"/place"'
+
+
+@pytest.mark.parametrize("way", ["namespace", "relative", "through a link", "symlink"])
+def test_other_editable_packages_are_imported_from_the_place_too(project: Path, way: str) -> None:
+    (packages := project / ".venv" / "lib" / "python3.11" / "site-packages").mkdir(parents=True, exist_ok=True)
+    (project.parent / "current").symlink_to(project)
+    if way == "namespace":
+        (packages / "__editable___shop_finder.py").write_text(f"MAPPING = {{'acme.shop': '{project}/src/acme/shop'}}")
+    elif way == "symlink":
+        (packages / "shop").symlink_to(project / "src" / "shop")
+    else:
+        (packages / "shop.pth").write_text("../../../../src" if way == "relative" else f"{project.parent}/current/src")
+    assert Project(project, large=False).variables({}, "PLACE", "app")["PYTHONPATH"] == "PLACE/src"
+
+
+def test_a_program_of_the_project_may_be_linked_onto_the_path(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (project / "app.py").chmod(0o755)
+    (project.parent / "shop").symlink_to(project / "app.py")
+    monkeypatch.setenv("PATH", f"{project.parent}:{project}", prepend=":")
+    programs = map(Project(project, large=False).program, ("shop", "app.py", "sh"))
+    assert [moved(program, project, "/place") for program in programs] == ["/place/app.py", "app.py", "sh"]

@@ -89,9 +89,10 @@ def sidecar_config(run: RunConfig, layout: Layout, app_port: int, gate: str, **i
 
 def _app_config(run: RunConfig, layout: Layout, port: int) -> AppConfig:
     copied = layout.project is not None and not layout.whole
+    command = [*map(layout.project.program, run.command[:1]), *run.command[1:]] if layout.project else run.command
     return AppConfig(
         address=f"{HOST}:{port}",
-        command=layout.words(run.command),
+        command=layout.words(command),
         env=layout.project.variables(child_environment({}), layout.place, *run.command) if layout.project else {},
         ready=run.ready,
         start_seconds=run.start_seconds,

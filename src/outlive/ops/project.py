@@ -52,6 +52,7 @@ HIDDEN_NAME = re.compile(r"(?:(?<![\w.-])|(?<= -\w))\.[\w.-]+")
 """Also as the value of a short option, as in `perl -I.build`."""
 LEFT_OUT = re.compile(rf"\.git|{CACHE.pattern}")
 
+PACKAGES = "lib/python*/*-packages/*"
 PTH_FILES = "lib/python*/*-packages/*.pth"
 """Each line names a directory to import from, or is code that we leave alone (Python's `site` module)."""
 FINDERS = "lib/python*/*-packages/__editable___*_finder.py"
@@ -60,6 +61,7 @@ REDIRECTORS = "lib/python*/*-packages/_editable_impl_*.py"
 """What Hatch and PDM install on request: it names each module by its file, and each package by its `__init__.py`."""
 IGNORES_VARIABLES = re.compile(r"(?:^|[\s/])python[\d.]*(?: -[XW] \S+| -[^cm\s]\S*)* -[bBdOPqsSuv]*[EI]")
 QUOTED_PATH = re.compile(r"'(/[^']+)'")
+NAMED_PATH = re.compile(rf"'([^']+)': {QUOTED_PATH.pattern}")
 
 Inode = tuple[int, int]
 
@@ -153,6 +155,12 @@ class Project:
         # Without the last, Python would write beside the libraries that it imports, which are the user's.
         return own | {"PWD": place, "PYTHONDONTWRITEBYTECODE": "1"}
 
+    def program(self, name: str) -> str:
+        """Return the path of a program that a link on PATH leads to in here, as after `npm link`; else its name."""
+        found = shutil.which(name) or name
+        is_linked_in = below(os.path.dirname(found), str(self.root)) is None and below(found, str(self.root))
+        return found if is_linked_in else name
+
     def refuse_live_imports(self, command: Sequence[str]) -> None:
         """Raise Misuse if the service would import the user's own source: a rebuilt copy would run what is edited.
 
@@ -173,7 +181,7 @@ class Project:
         words = (*command, *re.split(r"[\s;&'\"]+", " ".join(command)), "python3")
         programs = (shutil.which(name, path=variables.get("PATH")) for name in dict.fromkeys(words))
         environments += [Path(found).absolute().parent.parent for found in programs if found]
-        paths = dict.fromkeys(path for environment in environments for path in _editable(environment))
+        paths = dict.fromkeys(_without_link(path, self.root) for one in environments for path in _editable(one))
         return [path for path in paths if Path(path).is_relative_to(self.root)]
 
     def _limited(self, *, large: bool) -> Iterator[Part]:
@@ -299,13 +307,19 @@ def _is_group(path: Path) -> bool:
 def _editable(environment: Path) -> Iterator[str]:
     """Yield the directories that a Python environment imports from, beside its own."""
     for file in sorted(environment.glob(PTH_FILES)):
-        yield from file.read_text(errors="replace").splitlines()
+        lines = file.read_text(errors="replace").splitlines()
+        yield from (os.path.normpath(file.parent / line) for line in lines if line.startswith(("/", "../")))
     for file in sorted(environment.glob(FINDERS)):
         mapping = (line for line in file.read_text(errors="replace").splitlines() if line.startswith("MAPPING"))
-        yield from map(os.path.dirname, QUOTED_PATH.findall("".join(mapping)))
+        for name, path in NAMED_PATH.findall("".join(mapping)):
+            yield path.rsplit("/", 1 + name.count("."))[0]
     for file in sorted(environment.glob(REDIRECTORS)):
         for path in QUOTED_PATH.findall(file.read_text(errors="replace")):
             yield os.path.dirname(path.removesuffix("/__init__.py"))
+    for link in sorted(filter(Path.is_symlink, environment.glob(PACKAGES))):  # as `flit install --symlink` makes
+        source = Path(os.path.realpath(link))
+        if source.name == link.name and not source.is_relative_to(environment):
+            yield str(source.parent)
 
 
 def _shebang(program: str) -> str:
