@@ -92,8 +92,9 @@ async def test_a_read_of_an_earlier_version_is_not_sent_once_it_is_ordered(pages
     ],
 )
 async def test_another_answer_is_named(
-    pages: Pages, tmp_path: Path, body: bytes, status: int, differs: str | None
+    pages: Pages, tmp_path: Path, body: bytes, status: int, differs: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(limits, "WARM_UP_SECONDS", 0.2)
     samples, snapshot = Samples(pages.address), made(SnapshotStore(tmp_path, CLUSTER), 1)
     samples.note(get("/stock?token=secret"))
     snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=await asyncio.to_thread(samples.take, 1))
