@@ -138,7 +138,7 @@ def checked(tmp_path: Path) -> Checked:
 async def test_a_whole_export_passes_whatever_the_order_of_its_keys(checked: Checked) -> None:
     assert await checked.report() == DrillReport("passed")
     writes = [[body for body in life if body.isdigit()] for life in checked.process.lives]
-    assert writes == [[b"1", b"2", b"3", b"4", b"5"], [b"1"], [b"2", b"3"], [b"4", b"5"], []]
+    assert writes == [[b"1", b"2", b"3", b"4", b"5"], [b"1"], [b"2"], [b"3"], [b"4", b"5"], []]
 
 
 @pytest.mark.parametrize(("key", "read"), [("orders", "/orders"), ("last_id", "/orders"), ("likes", "/orders/2")])
@@ -250,7 +250,7 @@ async def test_the_paths_of_writes_that_succeeded_are_read_with_their_login(chec
     kinds = kinds_of_writes(checked.log, 5, living_outcomes(checked.snapshot(), {}))
     paths = (b"/orders", b"/orders/2/like", b"/orders/2")
     assert probes_for(kinds) == [b"GET %b HTTP/1.1\r\nHost: shop\r\nCookie: me\r\n" % path for path in paths]
-    assert restarts_for(kinds) == [1, 3]
+    assert restarts_for(kinds) == [1, 2, 3]
 
 
 def test_the_latest_posts_get_the_restarts() -> None:
@@ -337,7 +337,7 @@ async def test_unanswered_probes_leave_time_for_the_rest_of_the_check(
     shop.answer = lambda request, writer: (hang_up if "GET /orders" in request.line else shop.serve)(request, writer)
     assert await checked.report() == DrillReport("passed", "GET /orders; GET /orders/2/like; GET /orders/2")
     assert sum("GET /orders" in request.line for request in shop.got) == 0, "the restarted one got none"
-    assert len(checked.process.lives) <= 5
+    assert len(checked.process.lives) <= 6
 
 
 @pytest.mark.parametrize(("forgets", "result"), [((), "passed"), (("likes",), "failed")])
@@ -431,3 +431,10 @@ async def test_the_last_state_outlives_the_snapshots_of_the_restarts(tmp_path: P
     checked.shop.forgets = ("last_id",)
     report = await checked.report("GET /orders", start=made(checked.store, 1, b"{}"))
     assert "a write after the restore stores something else" in report.why
+
+
+async def test_what_only_the_very_next_write_needs_is_found(tmp_path: Path) -> None:
+    """As a password is by the login that follows each registration."""
+    checked = Checked(tmp_path, [b"/like", b"/unlike"] * 2 + [b"/orders"], refused=0)
+    checked.shop.forgets = ("likes",)
+    assert "POST /unlike" in (await checked.report()).why

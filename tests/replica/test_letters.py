@@ -45,7 +45,12 @@ def test_the_sender_is_told_why_and_never_to_send_it_again(cause: Cause, why: st
 
 @pytest.mark.parametrize(
     ("differing", "likely"),
-    [("Set-Cookie, body", "random session ids"), ("body", "clocks, random numbers or ids"), ("status", "a fault")],
+    [
+        ("Set-Cookie, body", "random session ids"),
+        ("body", "clocks, random numbers or ids"),
+        ("status", "a fault"),
+        ("status 200, not 401", "state that a snapshot"),
+    ],
 )
 def test_writes_are_refused_by_naming_the_request_whose_answers_differ(differing: str, likely: str) -> None:
     one = letter(7, payment(), "differs", differing)

@@ -89,7 +89,7 @@ IgnoredFields = Annotated[
 ]
 RequestSeconds = Annotated[
     float | None,
-    setting("request_seconds", "Time limit for a request, as clients see it.", "Cluster", "--request-seconds"),
+    setting("request_seconds", "Time limit for a request, once a replica has it.", "Cluster", "--request-seconds"),
 ]
 Loop = Annotated[Literal["auto", "asyncio", "uvloop"] | None, setting("loop", "Event loop.", "Cluster", "--loop")]
 

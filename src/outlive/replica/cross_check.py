@@ -54,6 +54,8 @@ PARENTS_MAX = 3
 """So many paths above each are probed, too."""
 RESTARTS_MAX = 2
 """On the way. Each adds a start of the service to the start of a run."""
+SWITCHES_MAX = 2
+"""So many more restarts may lie between two kinds of writes."""
 WEEDING_SECONDS_MAX = 8.0
 """Probes without an answer must not use up the time of the whole check."""
 _FOR_THE_WRITE = re.compile(rb"^(?:content-[\w-]+|if(?:-[\w-]+)?|range|prefer):.*\n", re.IGNORECASE | re.MULTILINE)
@@ -73,6 +75,8 @@ class Kind(NamedTuple):
     """The indices after which the batches of the first and the last one begin."""
     refusal_batch: Index = 0
     """The same for the last such write that was refused after a success; 0 if there is none."""
+    switch_batch: Index = 0
+    """The same for the last one that came right after a write of another kind, in an earlier batch."""
 
 
 async def cross_check(
@@ -282,7 +286,10 @@ def kinds_of_writes(log: Sequence[Delivered], end: Index, living: Mapping[Index,
                 continue
             name = command.method + _AN_ID.sub(b"/*", _path(command))
             if index not in living or living[index].status < 400:
+                previous = next(reversed(kinds), name)
                 kind = kinds.pop(name, Kind(command, batch, batch))
+                if previous != name and kinds[previous].last_batch < batch:
+                    kind = kind._replace(switch_batch=batch)
                 kinds[name] = kind._replace(last=command, last_batch=batch)
             elif is_lasting_refusal(living[index].status) and name in kinds and kinds[name].first_batch < batch:
                 kinds[name] = kinds[name]._replace(refusal_batch=batch)
@@ -295,6 +302,7 @@ def restarts_for(kinds: Sequence[Kind], middle: Index = 0) -> list[Index]:
     If those are too many, the ones for a POST are kept, since that draws ids; and of these the latest.
     If there is room, one lies right before a refusal, which may rest on any earlier write. If there still is, one lies
     in the `middle`: paths don't tell the kinds apart if they hold names, or are all the same, as with GraphQL.
+    A few more lie where a POST follows another kind: only a login may show that a new user's password is forgotten.
     """
     is_for_post: dict[Index, bool] = {}
     for kind in sorted(kinds, key=lambda kind: kind.last.method != b"POST"):
@@ -303,7 +311,9 @@ def restarts_for(kinds: Sequence[Kind], middle: Index = 0) -> list[Index]:
             is_for_post[kind.last_batch] = kind.last.method == b"POST"
     for_refusals = sorted({kind.refusal_batch for kind in kinds} - {0, *is_for_post})
     places = for_refusals + sorted(is_for_post, key=lambda place: (is_for_post[place], place))
-    return sorted([*{middle} - {0, *places}, *places][-RESTARTS_MAX:])
+    places = [*{middle} - {0, *places}, *places][-RESTARTS_MAX:]
+    switches = sorted({kind.switch_batch for kind in kinds if kind.last.method == b"POST"} - {0, *places})
+    return sorted(places + switches[-SWITCHES_MAX:])
 
 
 def probes_for(kinds: Sequence[Kind]) -> list[bytes]:
