@@ -435,6 +435,6 @@ async def test_the_last_state_outlives_the_snapshots_of_the_restarts(tmp_path: P
 
 async def test_what_only_the_very_next_write_needs_is_found(tmp_path: Path) -> None:
     """As a password is by the login that follows each registration."""
-    checked = Checked(tmp_path, [b"/like", b"/unlike"] * 2 + [b"/orders"], refused=0)
+    checked = Checked(tmp_path, [b"/like", b"/unlike", b"/orders", b"/tickets"] * 2 + [b"/orders"], refused=0)
     checked.shop.forgets = ("likes",)
     assert "POST /unlike" in (await checked.report()).why

@@ -313,7 +313,7 @@ def restarts_for(kinds: Sequence[Kind], middle: Index = 0) -> list[Index]:
     places = for_refusals + sorted(is_for_post, key=lambda place: (is_for_post[place], place))
     places = [*{middle} - {0, *places}, *places][-RESTARTS_MAX:]
     switches = sorted({kind.switch_batch for kind in kinds if kind.last.method == b"POST"} - {0, *places})
-    return sorted(places + switches[-SWITCHES_MAX:])
+    return sorted(places + switches[:SWITCHES_MAX])  # the earliest: a login comes before what a user does next
 
 
 def probes_for(kinds: Sequence[Kind]) -> list[bytes]:

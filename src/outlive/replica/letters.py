@@ -106,7 +106,7 @@ def _way_out(halt: Letter) -> str:
         return f"{LACKS_STATE_HINT}; then comes `outlive deadletter drop {halt.index}`"
     likely = _LIKELY.get(halt.differing.split(",")[0].lower(), "clocks, random numbers or ids made by each copy")
     if halt.differing.startswith("status "):  # "status 200, not 401": a copy differs from what was agreed
-        likely = "state that a snapshot has left out, changed code, a clock or chance"
+        likely = "changed code, state that a snapshot lacks, a clock, or a fault (see the logs)"
     causes = f"the likely cause is {likely}; " if halt.head else ""  # why tells it
     return (
         f"{causes}if a new version began this, go back to the old one, else mend it or ignore the field; writes are"
