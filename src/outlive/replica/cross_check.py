@@ -33,6 +33,7 @@ from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.broken_off import service_status
 from outlive.replica.difference import CLOCK, Difference, summary
 from outlive.replica.misread import STORED_OTHERWISE
+from outlive.replica.read_back import CLOCK_STEP_SECONDS
 from outlive.replica.samples import UNANSWERED, place_of
 from outlive.replica.stand_in import (
     DrillReport,
@@ -160,6 +161,7 @@ class _Check(NamedTuple):
             return ""
         if stand_in.misexecuted(replay, living, log):
             raise Misbehaviour(f"it differs in {places[0]}, but the replay also gave other answers than the copies")
+        await asyncio.sleep(CLOCK_STEP_SECONDS)
         again, restored = await replay_without(replay.left_out), await stand_in.carry_on(end)
         by_chance = {*map(str, stand_in.all_between(replay.state, again.state))}
         lasting = stand_in.all_between(replay.state, restored.state)

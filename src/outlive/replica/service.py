@@ -83,7 +83,7 @@ class Service(Protocol):
         ...
 
     def reset_backoff(self) -> None:
-        """Have the next start come soon: a request is to blame for the end, so a longer pause would not help."""
+        """Have the next start come soon: the service is not to blame for its end, so a longer pause would not help."""
         ...
 
     async def wait_listening(self) -> None:

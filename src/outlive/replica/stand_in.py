@@ -320,6 +320,7 @@ class StandIn:
         """Take a snapshot where the service stands, and return once that service is given up."""
         stretch = applier.stretch
         await asyncio.to_thread(take_state, self._driver, store, like, applier.facts(), applier.sessions.dump())
+        self._service.reset_backoff()  # this is no crash, and ever longer pauses would use up the time of the check
         starter.begin_again()
         while applier.stretch == stretch:
             await asyncio.sleep(limits.TICK_SECONDS)
