@@ -482,6 +482,8 @@ DRILL_CHECKPOINTS = 4
 """Checkpoints of one replica between two restore drills of the cluster. The log is kept from one to the next; a drill
 costs two starts of the service, and as a rule less than the distance between two checkpoints, executed again."""
 
+CLOCK_STEP_SECONDS = 1.0
+"""Between two stand-ins that are compared, so that a clock in whole seconds shows."""
 DRILL_SILENCE_SECONDS_MAX = 300.0
 """A stand-in that gets no further for so long is given up: it has to start and to take its whole state meanwhile, on a
 busy machine with what others leave of the processor."""

@@ -20,8 +20,8 @@ from outlive.errors import IdentityRefused
 from outlive.intercept.policy import Mode
 from outlive.ops import compose, cross_check
 from outlive.ops.version import Stopped
+from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.sessions import SessionTable
-from outlive.replica.stand_in import DrillReport
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
 from outlive.strict_toml import dump

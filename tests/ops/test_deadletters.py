@@ -20,11 +20,11 @@ from outlive.protocols.fields import HttpLimits
 from outlive.protocols.requests import Request as Parsed
 from outlive.protocols.requests import RequestParser
 from outlive.replica.agreement import Agreement
+from outlive.replica.drill_verdict import INCOMPLETE
 from outlive.replica.letters import AFTER_A_RESTORE, Letter
 from outlive.replica.majority import MajorityOptions, Trouble
 from outlive.replica.notes import Note, Resume, SetAside, Unrepeatable, note_command, note_of
 from outlive.replica.options import CopyOptions
-from outlive.replica.stand_in import INCOMPLETE
 from outlive.replica.wiring import Copy
 from outlive.types import Batch, Call, Outcome, ReplicaId, Reply
 from outlive.wire import decode_batch

@@ -28,8 +28,8 @@ from outlive.ops.rundir import CLUSTER_NAME
 from outlive.ops.stand_in import homes, living_path
 from outlive.replica.difference import Difference
 from outlive.replica.drill import WORK
+from outlive.replica.drill_verdict import INCOMPLETE, DrillReport
 from outlive.replica.drivers import DirectoryDriver
-from outlive.replica.stand_in import INCOMPLETE, DrillReport
 from outlive.storage.snapshots import SnapshotStore
 from outlive.strict_toml import dump
 

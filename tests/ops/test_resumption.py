@@ -19,8 +19,8 @@ from outlive.errors import IdentityRefused, Misuse, StorageBroken
 from outlive.ops import resumption, version
 from outlive.ops.rundir import RunDirectory, Trust
 from outlive.ops.version import Version
+from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.place import Place
-from outlive.replica.stand_in import DrillReport
 from outlive.storage import verify
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore

@@ -12,7 +12,7 @@ from rich.console import Console
 from outlive.ops import view
 from outlive.ops.cross_check import unchecked
 from outlive.ops.rundir import RunInfo
-from outlive.replica.stand_in import DrillReport
+from outlive.replica.drill_verdict import DrillReport
 
 READY = {
     "name": "r1",

@@ -13,11 +13,12 @@ from tests.storage.made import CLUSTER, made
 
 from outlive.ordering import Delivered
 from outlive.protocols.fields import HttpLimits
+from outlive.replica.drill_verdict import DrillReport, carry_out
 from outlive.replica.drivers import HttpDriver, StateDriver
 from outlive.replica.majority import MajorityOptions
 from outlive.replica.options import CopyOptions
 from outlive.replica.samples import Samples
-from outlive.replica.stand_in import ALONE, DrillReport, StandIn, carry_out
+from outlive.replica.stand_in import ALONE, StandIn
 from outlive.replica.starter import StateMode
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 

@@ -19,12 +19,13 @@ from outlive.ops.cross_check import unchecked
 from outlive.ordering import Delivered
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.cross_check import Kind, cross_check, kinds_of_writes, probes_for, restarts_for
+from outlive.replica.drill_verdict import DrillReport, living_outcomes
 from outlive.replica.drivers import HttpDriver
 from outlive.replica.misread import KeptMisread, Misread
 from outlive.replica.options import CopyOptions
 from outlive.replica.samples import Samples
 from outlive.replica.sessions import SessionTable
-from outlive.replica.stand_in import ALONE, DrillReport, StandIn, living_outcomes
+from outlive.replica.stand_in import ALONE, StandIn
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Outcome
 

@@ -31,9 +31,9 @@ from outlive.replica.difference import (
     gravest_differences,
     likely_cause,
 )
+from outlive.replica.drill_verdict import not_taken_back
 from outlive.replica.drivers import DirectoryDriver
 from outlive.replica.place import Place
-from outlive.replica.stand_in import not_taken_back
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 
 

@@ -20,7 +20,7 @@ from outlive.replica import drill
 from outlive.replica.difference import IDS, Difference
 from outlive.replica.download import Downloader
 from outlive.replica.drill import WORK, Drill, Parted, Stage, copied_errors, copied_log
-from outlive.replica.stand_in import DrillReport
+from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.transfer import Transfer
 from outlive.replica.transfer_messages import Offer
 from outlive.replica.trimming import Trimmer

@@ -9,10 +9,10 @@ import pytest
 from tests.storage.made import CLUSTER, made
 
 from outlive.replica.difference import Difference
+from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.misread import KeptMisread, Misread
 from outlive.replica.read_back import ReadBack
 from outlive.replica.samples import ANSWER, NO_ANSWER
-from outlive.replica.stand_in import DrillReport
 from outlive.storage.snapshots import SnapshotStore
 
 WRONG = Misread("one", Difference("GET /notes/1", ANSWER, ""))

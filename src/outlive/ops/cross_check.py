@@ -20,8 +20,8 @@ from outlive.errors import IdentityRefused, Misuse, OutliveError, StorageBroken
 from outlive.ops import drill
 from outlive.ops.version import Stopped, are_worth_comparing, leaves_state_out, most_alike, newest_holders
 from outlive.replica.drill import WORK
+from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.misread import Misread
-from outlive.replica.stand_in import DrillReport
 
 JOB: drill.Job = "cross-check"
 SECONDS_MAX = 30.0

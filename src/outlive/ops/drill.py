@@ -26,9 +26,9 @@ from outlive.ops import ports
 from outlive.ops.mounts import HOME
 from outlive.ops.procs import die_with_parent, give_way
 from outlive.replica.drill import Stage
+from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.place import Place
 from outlive.replica.processes import signal_name
-from outlive.replica.stand_in import DrillReport
 from outlive.strict_toml import dump
 
 Job = Literal["drill", "read-back", "cross-check"]

@@ -45,8 +45,8 @@ from outlive.ops.version import (
     start_anew,
     unused,
 )
+from outlive.replica.drill_verdict import not_taken_back
 from outlive.replica.place import Place
-from outlive.replica.stand_in import not_taken_back
 from outlive.storage import Identity
 from outlive.storage.identity import LOCK_NAME as DATA_LOCK_NAME
 from outlive.storage.identity import MARKER_NAME, claimed_epoch, is_in_use

@@ -32,8 +32,9 @@ from outlive.ops.version import Stopped
 from outlive.replica.cross_check import cross_check
 from outlive.replica.difference import gravest_differences
 from outlive.replica.drill import WORK, copied_errors, copied_log
+from outlive.replica.drill_verdict import DrillReport, carry_out, not_taken_back, what_happens
 from outlive.replica.read_back import GIVEN_BACK, check_migration
-from outlive.replica.stand_in import DrillReport, StandIn, carry_out, not_taken_back, what_happens
+from outlive.replica.stand_in import StandIn
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Slot
 

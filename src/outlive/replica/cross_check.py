@@ -26,26 +26,17 @@ from typing import NamedTuple
 
 import msgspec
 
+from outlive import limits
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered
 from outlive.replica.answers import is_lasting_refusal
 from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.broken_off import service_status
 from outlive.replica.difference import CLOCK, Difference, summary
+from outlive.replica.drill_verdict import DrillReport, failed_commands, like_living, living_outcomes, not_taken_back
 from outlive.replica.misread import STORED_OTHERWISE
-from outlive.replica.read_back import CLOCK_STEP_SECONDS
 from outlive.replica.samples import UNANSWERED, place_of
-from outlive.replica.stand_in import (
-    DrillReport,
-    NotRestored,
-    Replay,
-    StandIn,
-    commands_of,
-    failed_commands,
-    like_living,
-    living_outcomes,
-    not_taken_back,
-)
+from outlive.replica.stand_in import NotRestored, Replay, StandIn, commands_of
 from outlive.storage.snapshots import Snapshot
 from outlive.types import Command, Index, Outcome
 
@@ -161,7 +152,7 @@ class _Check(NamedTuple):
             return ""
         if stand_in.misexecuted(replay, living, log):
             raise Misbehaviour(f"it differs in {places[0]}, but the replay also gave other answers than the copies")
-        await asyncio.sleep(CLOCK_STEP_SECONDS)
+        await asyncio.sleep(limits.CLOCK_STEP_SECONDS)
         again, restored = await replay_without(replay.left_out), await stand_in.carry_on(end)
         by_chance = {*map(str, stand_in.all_between(replay.state, again.state))}
         lasting = stand_in.all_between(replay.state, restored.state)

@@ -34,7 +34,7 @@ from outlive import limits
 from outlive.durable import remove_tree
 from outlive.errors import Misuse
 from outlive.ordering import Delivered, Ordering
-from outlive.replica.stand_in import DrillReport
+from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.transfer import Transfer
 from outlive.storage.snapshots import ALL_PROVEN, WHOLE, Snapshot, SnapshotStore
 from outlive.types import Index, ReplicaId, Slot

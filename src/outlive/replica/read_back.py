@@ -25,12 +25,13 @@ from outlive.durable import remove_tree
 from outlive.errors import OutliveError
 from outlive.replica.difference import Difference
 from outlive.replica.drill import WORK, Stage
+from outlive.replica.drill_verdict import DrillReport, not_taken_back
 from outlive.replica.drivers import PiecesReader, StateDriver
 from outlive.replica.letters import MISSING_STATE
 from outlive.replica.misread import KeptMisread, Misread
 from outlive.replica.restore import Doubt
 from outlive.replica.samples import ANSWER, Samples
-from outlive.replica.stand_in import DrillReport, StandIn, not_taken_back, take_state
+from outlive.replica.stand_in import StandIn, take_state
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 
 GIVEN_BACK = "given-back"
@@ -42,8 +43,6 @@ MIGRATES_BY_CHANCE = (
     " chance nor a clock, and fill such values in by a write; only if that place holds no state, add"
     " --snapshot-ignore %s)"
 )
-CLOCK_STEP_SECONDS = 1.0
-"""Between the two starts, so that a clock in whole seconds shows."""
 
 
 class ReadBack(NamedTuple):
@@ -98,7 +97,7 @@ class ReadBack(NamedTuple):
 
 async def check_migration(stand_in: StandIn, given: Snapshot, back: Snapshot, report: DrillReport) -> DrillReport:
     """Return "parted" unless a second start from `given` also comes to `back`; else the `report` on the first."""
-    await asyncio.sleep(CLOCK_STEP_SECONDS)
+    await asyncio.sleep(limits.CLOCK_STEP_SECONDS)
     try:
         async with asyncio.timeout(limits.SERVICE_START_SECONDS_MAX):  # the copy serves nobody meanwhile
             await asyncio.to_thread(stand_in.find_nothing)

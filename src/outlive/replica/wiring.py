@@ -54,6 +54,7 @@ from outlive.replica.apply import Applier
 from outlive.replica.checkpoints import Checkpoints, Schedule
 from outlive.replica.desk import ID_BYTES, AnswerDesk, World
 from outlive.replica.drill import Drill, Stage
+from outlive.replica.drill_verdict import not_taken_back
 from outlive.replica.drivers import StateDriver
 from outlive.replica.grace import Grace
 from outlive.replica.heartbeat import Heartbeat
@@ -65,7 +66,6 @@ from outlive.replica.reads import Reads
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import Restorer
 from outlive.replica.service import Service
-from outlive.replica.stand_in import not_taken_back
 from outlive.replica.transfer import Transfer
 from outlive.replica.trimming import Trimmer
 from outlive.replica.tunnels import Tunnels

@@ -1,0 +1,254 @@
+"""The verdict of a drill. A stand-in restores one snapshot, executes the log, and has to come to the next.
+
+It also has to answer the commands and the sample reads as the living copy did. Only answers show state that both
+snapshots leave out.
+
+    the first line that fits                                       verdict
+    a restore changes the export                                   failed
+    the states are equal, but a read or a write is misanswered     failed
+    the states are equal                                           passed
+    a `contract` service has an excuse                             unclear
+    a restore changes either of the two states                     failed
+    two replays differ                                             parted
+    a read or a write is misanswered                               failed
+    anything else                                                  parted
+
+Every difference counts, unless the operator has named its place. Nothing here can tell the time of an export from a
+time of creation that the restore has lost, or a set from a queue.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Literal, NamedTuple
+
+import msgspec
+
+from outlive import limits
+from outlive.errors import Misbehaviour, OutliveError
+from outlive.ordering import Delivered
+from outlive.replica.answers import TRY_LATER, makes_good
+from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN
+from outlive.replica.broken_off import is_broken_off, service_status
+from outlive.replica.difference import DAMAGE, Difference, summary
+from outlive.replica.letters import MISSING_STATE, request_line
+from outlive.replica.misread import STORED_OTHERWISE
+from outlive.replica.omissions import ONE_BY_ONE_MAX, choose
+from outlive.replica.samples import ANSWER, NO_ANSWER
+from outlive.replica.sessions import SessionTable
+from outlive.replica.stand_in import Replay, StandIn, commands_of
+from outlive.storage.snapshots import Snapshot
+from outlive.types import Index, Outcome
+
+INCOMPLETE = f"{MISSING_STATE}, a read that changes state (give it an ordered route), or copies that had parted before"
+LET_THROUGH = "%s, which got %d at first and succeeds in a replay (a limit has to go by Outlive-Time, and be exported)"
+REPLAYS_MAX = 8 + ONE_BY_ONE_MAX
+MEND = "mend the export or the restore; only if that place holds no state"
+NO_END = f"a second copy of the service fails other requests in each of {REPLAYS_MAX} replays"
+RESTARTED = "the living copy was restarted meanwhile, and has forgotten which requests failed"
+INDEX_NOT_STORED = "the last command did not store its index, and a read may have raised the living copy's index"
+
+
+class DrillReport(msgspec.Struct, frozen=True):
+    """What a drill found: the snapshot can be used, or can't, or equal commands led to another state."""
+
+    result: Literal["passed", "failed", "parted", "unclear", "not_restored", "unlike_log"]
+    """Only a cross-check comes to the last two. For a drill, those are ways to fail or to part."""
+    why: str = ""
+    """Why it failed, or why nothing follows from a difference; if it passed, what was not compared."""
+    difference: Difference | None = None
+    """Where states differ that must not, and the likely cause."""
+
+
+ReplayWithout = Callable[[frozenset[Index]], Awaitable[Replay]]
+"""Has a new stand-in do the same as the one before, but for these commands."""
+CompareAnswers = Callable[[Replay, Mapping[Index, Outcome], Sequence[Delivered]], dict[Index, Difference]]
+
+
+async def carry_out(
+    stand_in: StandIn, start: Snapshot, end: Snapshot, log: Sequence[Delivered], errors: Mapping[Index, int]
+) -> DrillReport:
+    """Have the stand-in begin with `start`, execute `log` up to `end`, and hold its state beside the one in there.
+
+    `errors` has the status of each command that failed at the living copies.
+    """
+    try:
+        await asyncio.to_thread(stand_in.find_nothing)
+        return await _Drill(stand_in, start, end, log, living_outcomes(end, errors)).verdict()
+    except (OutliveError, OSError) as error:
+        return DrillReport("failed", str(error))
+
+
+def living_outcomes(end: Snapshot, errors: Mapping[Index, int]) -> dict[Index, Outcome]:
+    """Return what is known of the living copy's answers. Large ones push earlier ones out of the session table."""
+    failures = {index: Outcome(status, b"", b"") for index, status in errors.items()}
+    return failures | SessionTable.load(end.sessions()).outcomes()
+
+
+class _Drill(NamedTuple):
+    """The replays of `log` from one snapshot to the next. `living` has what the copies had answered."""
+
+    stand_in: StandIn
+    start: Snapshot
+    end: Snapshot
+    log: Sequence[Delivered]
+    living: Mapping[Index, Outcome]
+
+    async def verdict(self) -> DrillReport:
+        """Restore the first snapshot, then replay up to the second."""
+        stand_in, start, end, _, living = self
+        restored = await stand_in.carry_on(start)
+        if lost := stand_in.between(start, restored.state):
+            return not_taken_back(lost)
+        misread = await _wrong_read(restored, lambda _: stand_in.carry_on(start))
+        replay = await like_living(self._replay_without, living, lambda state: stand_in.between(state, end))
+        if difference := stand_in.between(replay.state, end):
+            return await self._explain(difference, replay, misread)
+        wrong = misread or await self._wrong_write(replay, stand_in.misanswered)
+        wrong = wrong or await _wrong_read(replay, self._replay_without)
+        return self._failed(wrong, replay) if wrong else DrillReport("passed")
+
+    async def _explain(self, difference: Difference, replay: Replay, misread: Difference | None) -> DrillReport:
+        """Say why a replay came to another state. Only "parted" stops all writes, so all else is ruled out first."""
+        stand_in, start, end, log, living = self
+        if excuse := _excuse(replay, living, start.index, end.index):
+            return DrillReport("unclear", f"it found a difference in {difference}, but {excuse}")
+        for state in (end, replay.state):  # it may be only the export that differs
+            if lost := stand_in.between(state, (await stand_in.carry_on(state)).state):
+                return not_taken_back(lost)
+        await asyncio.sleep(limits.CLOCK_STEP_SECONDS)
+        if by_chance := stand_in.between(replay.state, (await self._replay_without(replay.left_out)).state):
+            return DrillReport("parted", difference=by_chance)
+        if wrong := misread or await self._wrong_write(replay, stand_in.misexecuted):
+            report = self._failed(wrong, replay)  # a living copy gave that answer, so the stand-in lacks state
+            return msgspec.structs.replace(report, why=f"{report.why}; the states differ too, in {difference}")
+        suspect = _let_through(replay, living, log)
+        cause = DAMAGE if difference.cause == DAMAGE else f"{suspect}, {INCOMPLETE}" if suspect else INCOMPLETE
+        return DrillReport("parted", difference=msgspec.structs.replace(difference, cause=cause))
+
+    async def _replay_without(self, left_out: frozenset[Index]) -> Replay:
+        return await self.stand_in.carry_on(self.start, self.log, self.end, left_out)
+
+    async def _wrong_write(self, replay: Replay, compare: CompareAnswers) -> Difference | None:
+        """Return the first write to which a replay gave another answer than the living copy.
+
+        That answer may rest on a command that had no effect there. Any 5xx may be one. So a write counts only if it is
+        also wrong in the replays without those. Raises Misbehaviour if there is no end of them.
+        """
+        wrong = compare(replay, self.living, self.log)
+        for _ in range(REPLAYS_MAX):  # without one try of a write, the next may succeed
+            executed = (failed_commands(self.living) & replay.outcomes.keys()) - failed_commands(replay.outcomes)
+            if not (wrong and executed):
+                return next(iter(wrong.values()), None)
+            replay = await self._replay_without(replay.left_out | executed)
+            wrong = {index: place for index, place in compare(replay, self.living, self.log).items() if index in wrong}
+        raise Misbehaviour(NO_END)
+
+    def _failed(self, wrong: Difference, replay: Replay) -> DrillReport:
+        report = not_taken_back(wrong)
+        if suspect := _let_through(replay, self.living, self.log):
+            return msgspec.structs.replace(report, why=f"{report.why}; the cause may also be {suspect}")
+        return report
+
+
+def _let_through(replay: Replay, living: Mapping[Index, Outcome], log: Sequence[Delivered]) -> str:
+    """Name the first write that the `living` copy had turned away for the moment, and that succeeded in the replay.
+
+    It excuses no difference: a rebuilt copy would execute it too, and the export may have forgotten a lock.
+    """
+    for index, command in commands_of(log):
+        if (status := _status(living, index)) in TRY_LATER and _status(replay.outcomes, index) < 400:
+            return LET_THROUGH % (request_line(command.head), status)
+    return ""
+
+
+def _excuse(replay: Replay, living: Mapping[Index, Outcome], start: Index, end: Index) -> str:
+    """Say why a `contract` service may rightly come to something else than the `living` copy did, if it may."""
+    if replay.told_index is None:
+        return ""
+    if any(start < index and outcome == OUTCOME_FORGOTTEN for index, outcome in living.items()):
+        return RESTARTED
+    return "" if replay.told_index == end else INDEX_NOT_STORED
+
+
+async def like_living(
+    replay_without: ReplayWithout, living: Mapping[Index, Outcome], differs: Callable[[Snapshot], Difference | None]
+) -> Replay:
+    """Return a replay in which no passing failure sets the state apart from the living copy's.
+
+        a command failed here, and not there      try again: only a failure that comes twice in a row is believed
+        a command failed there, and not here      after that: leave it out, if the state `differs`
+        it got 503 there, and another 5xx here    the same
+        it got 503 there, and no answer here      the stand-in does not get there, and the drill fails
+
+    A living copy is rebuilt in the same cases. Otherwise one locked file would stop all writes. A stand-in is no voter
+    and agrees on no answer, so its own `Majority` does none of this.
+    Raises Misbehaviour if there is no end of that.
+    """
+    left_out = failed_here = frozenset[Index]()
+    for _ in range(REPLAYS_MAX):
+        replay = await replay_without(left_out)
+        failed_before, failed_here = failed_here, _worse(replay.outcomes, living)
+        if not failed_here <= failed_before:
+            continue
+        statuses = [(at, _status(living, at), _status(replay.outcomes, at)) for at in living if at not in left_out]
+        made_good = {at for at, there, here in statuses if makes_good(there, here)}
+        if not (made_good and differs(replay.state)):
+            return replay
+        left_out |= choose({at: _status(living, at) for at in made_good}, (_status(living, at) for at in left_out))
+    raise Misbehaviour(NO_END)
+
+
+async def _wrong_read(replay: Replay, replay_without: ReplayWithout) -> Difference | None:
+    """Return the read that a replay got wrong. One without an answer is tried again, in case of a kill.
+
+    If it gets none twice, that is a wrong answer, which `misread` holds against this version for good.
+    """
+    first = replay.misread
+    if first is None or first.at != NO_ANSWER:
+        return first
+    second = (await replay_without(replay.left_out)).misread
+    return msgspec.structs.replace(first, at=ANSWER) if second == first else second
+
+
+def _status(outcomes: Mapping[Index, Outcome], index: Index) -> int:
+    """Return the status of a copy's answer. What was left out changed as little as a 503.
+
+    It is 0 if that is forgotten. In a replay that means a success, for `_keep_failure` has all the others.
+    """
+    outcome = outcomes.get(index, OUTCOME_FORGOTTEN)
+    return 0 if outcome == OUTCOME_FORGOTTEN else 503 if outcome == FAILED_BEFORE else service_status(outcome)
+
+
+def failed_commands(outcomes: Mapping[Index, Outcome]) -> frozenset[Index]:
+    """Return the commands that a copy failed, or left out."""
+    return frozenset(index for index in outcomes if _status(outcomes, index) >= 500)
+
+
+def _worse(outcomes: Mapping[Index, Outcome], living: Mapping[Index, Outcome]) -> frozenset[Index]:
+    """Return the commands that went worse than at the `living` copy, as far as its answers are known."""
+    refused = {index for index, outcome in outcomes.items() if 400 <= outcome.status < 500 or is_broken_off(outcome)}
+    refused -= {index for index, outcome in living.items() if outcome.status >= 400}
+    return (failed_commands(outcomes) - failed_commands(living)) | refused
+
+
+def not_taken_back(lost: Difference, snapshot: str = "a snapshot", *, more: Sequence[Difference] = ()) -> DrillReport:
+    """Return the report on a service that gives out another state than it was given, here and in `more` places."""
+    flag = f"--snapshot-ignore {shlex.quote(lost.pattern)}"
+    what = what_happens([lost, *more])
+    what += "; it is compared byte by byte, so its order must not vary" if lost.is_in_bytes else ""
+    what += f"; {lost.cause}" if lost.cause == STORED_OTHERWISE else ""
+    return DrillReport("failed", f"a start from {snapshot} {what} ({MEND}, add {flag})", lost)
+
+
+def what_happens(places: Sequence[Difference]) -> str:
+    """Say what a start does to these places, as in "loses /tags; adds /format"."""
+    return summary(places, _what_happens_to)
+
+
+def _what_happens_to(place: Difference) -> str:
+    if place.is_one_sided:
+        return f"loses {place.where}" if place.only_in == "one" else f"adds {place.where}"
+    return f"changes {place}"
