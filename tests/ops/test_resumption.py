@@ -159,3 +159,14 @@ def test_a_copy_that_has_missed_a_version_gets_its_code_and_no_other_is_touched(
     for home in homes:
         Place(home / "place", project, lasting=True).prepare()
     assert [(home / "place" / "app.py").read_text() for home in homes] == ["new", "its own"]
+
+
+def test_damaged_settings_are_named_and_cost_no_state(left: Left) -> None:
+    home, notes = left.replicas[0].directory.parent, list[str]()
+    (home / "sidecar.toml").write_bytes(b"\xff\0")
+    (home / "place").mkdir()
+    (home / "place" / "state").touch()
+    run = RunConfig(state="contract", snapshot=SnapshotConfig(driver="http", drill=False))
+    resumption.Resumption(run, left.directory, notes.append, None).prepare(left.cluster, VERSION, keep_log=False)
+    assert notes == [resumption.UNKNOWN_VERSION % (home / "sidecar.toml", "r1")]
+    assert (home / "place" / "state").exists()

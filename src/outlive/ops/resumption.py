@@ -52,6 +52,10 @@ CONVERTED_BEFORE = (
     " convert that anew - if you have changed how it is loaded since the deploy, run once with --trust log"
 )
 MISSED_VERSION = "has missed a change of version, so it is rebuilt; its directories are in the newest"
+UNKNOWN_VERSION = (
+    "warning: %s can't be read, so that copy's version is unknown - if its disk was away at the last deploy, run"
+    " `outlive members replace %s`"
+)
 GONE_HINT = (
     "mount its disk; if that is lost, first run the last version, and `outlive members remove %s`; if most are lost,"
     " see docs/membership.md; --fresh drops all data"
@@ -116,8 +120,17 @@ class Resumption:
     def _drop_old_code(self, cluster: ClusterInfo, version: Version) -> None:
         """A disk may have been away all the same, if older files of its replica lie below the mount point."""
         for home in (one.directory.parent for one in startable(self._directory.stopped(cluster))):
-            if _ran_other_version(home, version) and drop_place(home, self._directory.project, contract=True):
+            if self._ran_other_version(home, version) and drop_place(home, self._directory.project, contract=True):
                 self._note(f"warning: {home.name} {MISSED_VERSION} {home}/state-N")
+
+    def _ran_other_version(self, home: Path, version: Version) -> bool:
+        """Damaged settings are no reason for a rebuild: that would lose what the export forgets."""
+        settings = home / "sidecar.toml"  # a `before-N` has none
+        try:
+            return settings.exists() and load_sidecar(settings).version not in ("", version.digest)
+        except ConfigRefused:
+            self._note(UNKNOWN_VERSION % (settings, home.name))
+            return False
 
     def _spare_outvoted(self, cluster: ClusterInfo, *, is_deploy: bool) -> None:
         replicas = self._directory.stopped(cluster)
@@ -183,13 +196,6 @@ class Resumption:
             self.differed = where_parted(self._directory.stopped(cluster), self._ignored)
         except (OutliveError, OSError) as error:  # as for a full disk
             self._note(f"warning: the last snapshots can't be compared: {error}")
-
-
-def _ran_other_version(home: Path, version: Version) -> bool:
-    try:
-        return load_sidecar(home / "sidecar.toml").version not in ("", version.digest)
-    except ConfigRefused:
-        return False  # as in a `before-N`, which has no such file
 
 
 def restore_settings(run: RunConfig) -> list[str]:
