@@ -56,13 +56,13 @@ class Pair:
         for place in self.places:
             place.mkdir()
 
-    def of(self, *states: bytes) -> list[Difference]:
+    def of(self, *states: bytes, ignored: tuple[str, ...] = ()) -> list[Difference]:
         one, other = (made(store, 1, state) for store, state in zip(self.stores, states, strict=True))
-        return list(differences(one, other, self.room))
+        return list(differences(one, other, self.room, ignored))
 
     def of_directories(self) -> list[Difference]:
         one, other = self._archived()
-        return list(differences(one, other, self.room))
+        return list(differences(one, other, self.room, ()))
 
     def _archived(self) -> Iterator[Snapshot]:
         for store, place in zip(self.stores, self.places, strict=True):
@@ -504,3 +504,28 @@ def test_logs_count_where_the_schema_is_that_of_a_newer_sqlite(pair: Pair, unkno
             """)
         found = pair.of_directories()
     assert [one.is_in_bytes for one in found] == [unknown == "notes"] * (text == "two")
+
+
+def test_a_database_whose_name_leaves_no_room_for_a_journal_is_compared(pair: Pair) -> None:
+    for place in pair.places:
+        with closing(sqlite3.connect(place / "db")) as database:
+            database.execute("CREATE TABLE notes (text)")
+        (place / "db").rename(place / ("d" * 255))
+        (place / "pid").write_text(place.name)
+    assert [found.where for found in pair.of_directories()] == ["pid"]
+
+
+# --- ignored places --------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("pattern", ["/*/seen", f"/{'u' * 249}...{'p' * 250}"], ids=["whole", "as shown"])
+def test_a_place_is_ignored_however_long_its_keys_are(pair: Pair, pattern: str) -> None:
+    states = (json.dumps({"u" * 300: {"seen": {"p" * 300: n}}, "n": n}).encode() for n in (1, 2))
+    assert [found.where for found in pair.of(*states, ignored=(pattern,))] == ["/n"]
+
+
+@pytest.mark.parametrize(("second", "expected"), [("x", []), ("y", [ORDER])])
+def test_ignored_values_that_are_swapped_are_no_other_order(pair: Pair, second: str, expected: list[str]) -> None:
+    jobs = [{"op": "x", "ms": 1}, {"op": second, "ms": 2}]
+    found = pair.of(json.dumps(jobs).encode(), json.dumps(jobs[::-1]).encode(), ignored=("/*/ms",))
+    assert [place.at for place in found] == expected

@@ -150,7 +150,7 @@ class Agreement:
 
     @property
     def differs(self) -> bool:
-        """Whether the service, as it stands, is known to have answered otherwise."""
+        """Whether the service, as it stands, has answered otherwise, or may hold a command that is set aside."""
         return bool(self._differs_at)
 
     @property

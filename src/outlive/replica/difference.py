@@ -119,9 +119,10 @@ class Difference(msgspec.Struct, frozen=True):
         return f"{self.where}, {self.at}" if self.at else self.where
 
 
-def differences(one: Snapshot, other: Snapshot, room: Path) -> Iterator[Difference]:
-    """Yield where the service's states in two snapshots differ, in an order of their own; `room` is an empty directory
-    to work in.
+def differences(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> Iterator[Difference]:
+    """Yield where the service's states in two snapshots differ, but for places that a pattern in `ignored` names.
+
+    `room` is an empty directory to work in.
     """
     if one.manifest.service == other.manifest.service:
         return
@@ -133,18 +134,24 @@ def differences(one: Snapshot, other: Snapshot, room: Path) -> Iterator[Differen
         else:
             with place.open("wb") as file:
                 file.writelines(snapshot.service())
-    found = _of_directories(*places) if places[0].is_dir() else _of_files("", *places)
-    yield from (msgspec.structs.replace(place, where=_shown(place.where)) for place in found)
+    found = _of_directories(*places, ignored) if places[0].is_dir() else _of_files("", *places, ignored)
+    yield from (_shown(place) for place in found if not _is_ignored(place, ignored))
 
 
-def _shown(where: str) -> str:
-    end = _PLACE_END_CHARACTERS
-    return encodable(where if len(where) <= 2 * end else f"{where[:end]}...{where[-end:]}")
+def _shown(place: Difference) -> Difference:
+    where, end = place.where, _PLACE_END_CHARACTERS
+    short = where if len(where) <= 2 * end else f"{where[:end]}...{where[-end:]}"
+    return msgspec.structs.replace(place, where=encodable(short))
+
+
+def _is_ignored(place: Difference, ignored: Sequence[str]) -> bool:
+    """An operator may name it as it is, or as it was shown."""
+    return any(map(_shown(place).is_within, ignored)) or any(map(place.is_within, ignored))
 
 
 def first_difference(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> Difference | None:
-    """Return the first of the `differences` that no pattern in `ignored` names."""
-    return next(_not_ignored(one, other, room, ignored), None)
+    """Return the first of the `differences`."""
+    return next(differences(one, other, room, ignored), None)
 
 
 def gravest_differences(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> list[Difference]:
@@ -152,7 +159,7 @@ def gravest_differences(one: Snapshot, other: Snapshot, room: Path, ignored: Seq
 
     A migration that adds a field to every item would otherwise hide the one counter that it has reset.
     """
-    found = itertools.islice(_not_ignored(one, other, room, ignored), _WEIGHED_MAX)
+    found = itertools.islice(differences(one, other, room, ignored), _WEIGHED_MAX)
     return sorted(found, key=lambda place: _GRAVEST_FIRST.index(place.only_in))
 
 
@@ -166,14 +173,10 @@ def summary(places: Sequence[Difference], describe: Callable[[Difference], str])
     return "; ".join(map(describe, named)) + more
 
 
-def _not_ignored(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> Iterator[Difference]:
-    return (place for place in differences(one, other, room) if not any(map(place.is_within, ignored)))
-
-
 # --- files -----------------------------------------------------------------------------------------------------------
 
 
-def _of_directories(one: Path, other: Path) -> Iterator[Difference]:
+def _of_directories(one: Path, other: Path, ignored: Sequence[str]) -> Iterator[Difference]:
     names = {path.relative_to(place).as_posix() for place in (one, other) for path in walk(place)}
     databases = {name for name in names if _is_database(one / name) and _is_database(other / name)}
     for name in sorted(names - {name + end for name in databases for end in _BESIDE_SQLITE}):
@@ -186,11 +189,12 @@ def _of_directories(one: Path, other: Path) -> Iterator[Difference]:
             yield from _of_metadata(name, one / name, other / name)
             parts = [name + end for end in ("", *_BESIDE_SQLITE)] if name in databases else [name]
             if kinds[0] == "file" and not all(_is_same_file(one / part, other / part) for part in parts):
-                yield from _of_files(name, one / name, other / name)
+                yield from _of_files(name, one / name, other / name, ignored)
 
 
 def _is_same_file(one: Path, other: Path) -> bool:
-    return filecmp.cmp(one, other, shallow=False) if one.exists() and other.exists() else one.exists() == other.exists()
+    exist = os.path.exists(one), os.path.exists(other)  # `Path.exists` raises if "-journal" makes a name too long
+    return filecmp.cmp(one, other, shallow=False) if all(exist) else not any(exist)
 
 
 def _of_metadata(name: str, one: Path, other: Path) -> Iterator[Difference]:
@@ -206,7 +210,7 @@ def _kind(path: Path, root: Path) -> str:
     return "directory" if path.is_dir() else "file" if path.exists() else ""
 
 
-def _of_files(name: str, one: Path, other: Path) -> Iterator[Difference]:
+def _of_files(name: str, one: Path, other: Path, ignored: Sequence[str]) -> Iterator[Difference]:
     if _is_database(one) and _is_database(other):
         # In a directory, old pages may lie there. An export may go on with something else.
         if not name and _hash_of_rest(one) != _hash_of_rest(other):
@@ -214,7 +218,7 @@ def _of_files(name: str, one: Path, other: Path) -> Iterator[Difference]:
         yield from _of_databases(name, one, other)
         return
     try:
-        yield from _of_documents(name, _text(one), _text(other))
+        yield from _of_documents(name, _text(one), _text(other), ignored)
     except (ValueError, ArithmeticError):
         yield from _of_bytes(name, one, other)
 
@@ -362,15 +366,15 @@ def _text(path: Path) -> str:
     return data.decode(json.detect_encoding(data), "surrogateescape")
 
 
-def _of_documents(name: str, *texts: str) -> Iterator[Difference]:
+def _of_documents(name: str, one: str, other: str, ignored: Sequence[str]) -> Iterator[Difference]:
     """Raises ValueError if one is no JSON. Nothing that a client stores may cause that: no place would be ignored."""
     told: set[Difference] = set()
     try:
-        for place in _of_values(name, *map(_parsed, texts)):
+        for place in _of_values(name, _parsed(one), _parsed(other), ignored):
             told.add(place)
             yield place
     except RecursionError:
-        found = _of_values(name, *(_parsed(_shallow(text)) for text in texts))
+        found = _of_values(name, _parsed(_shallow(one)), _parsed(_shallow(other)), ignored)
         yield from (place for place in found if place not in told)
 
 
@@ -425,21 +429,21 @@ def _as_text(number: object) -> str:
     return f"\0number {number}"
 
 
-def _of_values(where: str, one: Any, other: Any) -> Iterator[Difference]:
+def _of_values(where: str, one: Any, other: Any, ignored: Sequence[str]) -> Iterator[Difference]:
     if isinstance(one, dict) and isinstance(other, dict):
         for key in sorted(one.keys() | other.keys()):
             place = "{}/{}".format(where, key.replace("~", "~0").replace("/", "~1"))
             if key in one and key in other:
-                yield from _of_values(place, one[key], other[key])
+                yield from _of_values(place, one[key], other[key], ignored)
             else:
                 yield Difference(place, _ONE_SIDED, likely_cause(key, ""), "one" if key in one else "other")
     elif isinstance(one, list) and isinstance(other, list):
-        yield from _of_lists(where, one, other)
+        yield from _of_lists(where, one, other, ignored)
     elif one != other or isinstance(one, bool) != isinstance(other, bool):
         yield Difference(where or WHOLE, "", likely_cause(one, other))
 
 
-def _of_lists(where: str, one: list[Any], other: list[Any]) -> Iterator[Difference]:
+def _of_lists(where: str, one: list[Any], other: list[Any], ignored: Sequence[str]) -> Iterator[Difference]:
     """Items that have only moved are compared with their like: to ignore one order must not hide those within."""
     if len(one) != len(other):
         yield Difference(where or WHOLE, "", CHANCE, "one" if len(one) > len(other) else "other")
@@ -448,10 +452,21 @@ def _of_lists(where: str, one: list[Any], other: list[Any]) -> Iterator[Differen
     if sum(map(operator.ne, one, other)) > 1:  # one item can't move alone, and sorting at every depth is slow
         ours, theirs = ([json.dumps(_sorted(item), sort_keys=True) for item in items] for items in (one, other))
         if ours != theirs and sorted(ours) == sorted(theirs):
+            if ignored and _is_equal_in_place(where, one, other, ignored):
+                return
             yield Difference(where or WHOLE, ORDER, CHANCE)
             pairs = [*zip(_ranking(ours), _ranking(theirs), strict=True)]
     for number, match in pairs:
-        yield from _of_values(f"{where}/{number}", one[number], other[match])
+        yield from _of_values(f"{where}/{number}", one[number], other[match], ignored)
+
+
+def _is_equal_in_place(where: str, one: list[Any], other: list[Any], ignored: Sequence[str]) -> bool:
+    """Items only seem to have moved if they differ in nothing but ignored fields, whose values happen to be swapped.
+
+    Inner lists are not asked the same, or the work would double at each depth.
+    """
+    found = (place for at in range(len(one)) for place in _of_values(f"{where}/{at}", one[at], other[at], ()))
+    return all(_is_ignored(place, ignored) for place in found)
 
 
 def _ranking(keys: list[str]) -> list[int]:
