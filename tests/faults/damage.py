@@ -1,7 +1,7 @@
 """Flips one bit of a stored log whose content is known, and classes what comes of it.
 
 The one outcome that must never be is `WRONG`: the store opens and says something that was never written. A store that
-opens in spite of the flip is written to and opened again, since a flip in LMDB's list of free pages shows only then.
+opens in spite of the flip is written to and opened again, since a flip that the check missed may show only then.
 Each is examined in a process of its own, for damage may take LMDB to where no page is.
 """
 

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import os
+import struct
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 from tests.storage.spoiling import BALLOT, IDENTITY, rewriting
 
 from outlive.consensus.core import Persist
@@ -17,7 +20,7 @@ from outlive.records import StoreMeta, decode_meta, encode_membership, encode_me
 from outlive.storage.digest import added, removed
 from outlive.storage.environment import MEMBERSHIP_KEY, META_KEY, slot_key
 from outlive.storage.identity import identity_tag
-from outlive.storage.lmdb import LmdbStore
+from outlive.storage.lmdb import REWRITTEN, LmdbStore
 from outlive.storage.verify import Found, verify, verify_in_child
 from outlive.types import Ballot, Base, Batch, ReplicaId, Slot, Vote, founding
 
@@ -235,3 +238,29 @@ def test_a_check_that_is_killed_does_not_condemn_the_log(tmp_path: Path, monkeyp
 def test_no_log_at_all_is_refused(tmp_path: Path) -> None:
     with pytest.raises(StorageBroken):
         verify_in_child(tmp_path, TAG)
+
+
+class TestFreePages:
+    """No read looks at LMDB's list of them, and every commit trusts it."""
+
+    def roots(self, file: Path) -> tuple[int, int]:
+        """Return the first pages of that list and of the records, as the newer meta page has them."""
+        metas = [struct.unpack_from("=80xQ40xQ8xQ", file.read_bytes(), start) for start in (0, PAGE)]
+        free, main, _ = max(metas, key=lambda meta: meta[2])
+        return free, main
+
+    @pytest.mark.parametrize("damage", ["cut off", "names a page in use"])
+    def test_a_damaged_list_is_made_anew(self, tmp_path: Path, damage: str) -> None:
+        with closing(LmdbStore(tmp_path, IDENTITY)) as store:
+            store.commit([Persist(1, BALLOT, [(1, vote(1))], 0)])
+        file = tmp_path / "log" / "data.mdb"
+        (free, main), sound = self.roots(file), file.read_bytes()
+        assert len(sound) == (free + 1) * PAGE, "the list is on the last page, and its entries are at the end of that"
+        file.write_bytes(sound[:-PAGE] if damage == "cut off" else sound[:-8] + struct.pack("=Q", main))
+        assert scan(file.parent).mended is not None
+        with capture_logs() as said, closing(LmdbStore(tmp_path, IDENTITY)) as store:
+            for slot in range(2, 9):
+                store.commit([Persist(slot, BALLOT, [(slot, vote(slot))], slot)])
+            assert store.read(1, 8, 1 << 20) == [vote(slot) for slot in range(1, 9)]
+        assert [line["event"] for line in said] == [REWRITTEN]
+        assert scan(file.parent) == Found((), None)

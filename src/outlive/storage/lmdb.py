@@ -37,6 +37,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import lmdb
+import structlog
 
 from outlive.consensus.core import Persist, Recovered
 from outlive.durable import fsync_path
@@ -64,6 +65,9 @@ from outlive.storage.room import Room, drop_ballast, room_at, take_ballast
 from outlive.storage.verify import verify_in_child
 from outlive.types import NO_BALLOT, NO_BASE, Ballot, Membership, Slot, Vote
 
+log = structlog.get_logger(room="storage")
+
+REWRITTEN = "the log was damaged, and its sound records are now in a new file"
 Verify = Callable[[Path, int], tuple[Slot, ...]]
 _NO_META = StoreMeta(NO_BALLOT, 0, NO_BALLOT, NO_BASE, 0, 0, 0, digest.EMPTY)
 _STOP_FIRST = "stop a replica before you move or restore its data"
@@ -125,8 +129,10 @@ class LmdbStore:
     def _open(self, held: ExitStack, verify: Verify) -> None:
         with self._fencing():
             self._path.mkdir(exist_ok=True)
-            if self._file.exists() and self._file.stat().st_size:
+            if self._file.exists() and (before := self._file.stat()).st_size:
                 self.damaged = verify(self._path, self._tag)
+                if not os.path.samestat(before, self._file.stat()):
+                    log.warning(REWRITTEN, file=str(self._file), hint="check the disk")
             self._counter = CommitCounter(self._path / "commits", create=self._owner.fresh)
             held.callback(self._counter.close)
             self._env = open_environment(self._path, sync=self._mode is Mode.SYNC)

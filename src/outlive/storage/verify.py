@@ -10,11 +10,13 @@ prefix has no gap above the base; the membership; and the digests of the meta re
 above it. What that comes to:
 
     all is sound                                   the log is used
+    all records are, but not LMDB's own data,      they are copied to a new file: a commit would die of that, or
+    such as its list of free pages                 overwrite them
     records of the prefix are damaged or missing,  their slots are named, to be repaired by what peers hold: it was
     and the digest vouches for all others          chosen, so it is the same everywhere
     every record is sound, but a digest disagrees  a record is outdated: the disk loses writes and says nothing. Refused
     a vote above the prefix, the membership, the   only this replica knew them, or can know: refused
-    meta record or LMDB's tree is damaged
+    meta record or the way to a record is damaged
 
 No torn tail has to be told from damage: LMDB writes a transaction's pages where nothing refers to them, and its meta
 page last, so that a commit cut short by a crash leaves the state before it. Damage at the end of the log is damage.
@@ -33,6 +35,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import lmdb
+import lmdb.verify
 
 from outlive.errors import StorageBroken
 from outlive.limits import LOG_DAMAGED_SLOTS_MAX, LOG_VERIFY_PROGRESS_SLOTS
@@ -49,8 +52,8 @@ class Found(NamedTuple):
     missing: tuple[Slot, ...]
     """The slots of the chosen prefix, above the base, that have no sound record. Ascending."""
     mended: StoreMeta | None
-    """The meta record of a copy without the damaged records, which must then take the place of the log; None if there
-    are no damaged records in it."""
+    """The meta record of a copy without the damaged records, which must then take the place of the log; None if
+    nothing in it is damaged."""
 
 
 def verify_once(path: Path, tag: int) -> tuple[Slot, ...]:
@@ -104,7 +107,16 @@ def verify(path: Path, identity_tag: int, progress: Callable[[Slot], None]) -> F
         for slot, record in _records(txn):
             scan.take(slot, record)
             progress(slot)
-        return scan.result()
+        found = scan.result()
+    return found if found.mended or _has_sound_pages(path) else found._replace(mended=meta)
+
+
+def _has_sound_pages(path: Path) -> bool:
+    """Say whether all holds that LMDB takes for granted when it writes."""
+    try:
+        return not lmdb.verify.verify(str(path))  # type: ignore[no-untyped-call]
+    except lmdb.verify.VerifyError:
+        return False
 
 
 def _verify_membership(txn: lmdb.Transaction, identity_tag: int, meta: StoreMeta) -> None:
@@ -201,8 +213,8 @@ def _main(directory: str, identity_tag: str) -> int:
                 raise StorageBroken("the copy is not what was copied")
             put_in_place(copy, path)
     except (StorageBroken, lmdb.Error, OSError) as error:
-        slots = ", ".join(map(str, found.missing))
-        return _answer(f"log is damaged at slot {slots}, and the rest can't be copied: {error}", os.EX_IOERR)
+        where = f" at slot {', '.join(map(str, found.missing))}" if found.missing else ""
+        return _answer(f"log is damaged{where}, and the rest can't be copied: {error}", os.EX_IOERR)
     return _answer(json.dumps(found.missing), 0)
 
 
