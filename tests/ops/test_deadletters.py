@@ -72,7 +72,7 @@ class Desk:
             majority=MajorityOptions(first_life=first_life),
         )
         self.copy = Copy(host.ordering, host.mesh, self.process, options, None, WORLD, lambda seconds: None)
-        self.letters = DeadLetters(self.copy.desk, self.copy.applier, local=True)
+        self.letters = DeadLetters(self.copy, local=True)
         self.living = [asyncio.create_task(duty) for duty in self.copy.duties()]
 
     async def answer(self, request: Request, writer: asyncio.StreamWriter) -> None:
@@ -374,7 +374,7 @@ async def test_there_are_no_other_pages(desk: Desk, line: str) -> None:
 )
 async def test_a_page_whose_name_leads_here_reads_nothing(desk: Desk, name: str, status: int) -> None:
     assert (await desk.ask("GET /deadletters", f"Host: {name}"))[0] == status
-    elsewhere = DeadLetters(desk.copy.desk, desk.copy.applier, local=False)
+    elsewhere = DeadLetters(desk.copy, local=False)
     answers: list[Outcome] = []
     elsewhere.handle(parsed("GET /deadletters", f"Host: {name}"), lambda *each: answers.append(each[0]))
     assert answers[0].status == 200, "on a network names are usual, and certificates ask who it is"
@@ -450,3 +450,14 @@ async def test_a_new_letter_about_a_command_is_dropped_though_an_earlier_one_was
     desk.copy.applier.sessions.keep(Letter(executed, "alone", "r2: status 401, not 200", 0, b"", HARMLESS.head, b""))
     assert await desk.ask(f"POST /deadletters/{executed}/drop") == (200, {"index": executed, "done": "dropped"})
     assert await desk.rows() == []
+
+
+async def test_a_copy_that_is_not_ready_says_that_it_may_not_know_all(host: Host, tmp_path: Path) -> None:
+    desk = Desk(host, tmp_path / "answers", first_life=True)
+    try:
+        assert (await desk.ask("GET /deadletters"))[1] == {"letters": [], "may_be_incomplete": True}
+        await host.ordering.start()
+        await until(lambda: desk.copy.recovery.ready)
+        assert (await desk.ask("GET /deadletters"))[1] == {"letters": [], "may_be_incomplete": False}
+    finally:
+        await desk.close()

@@ -97,3 +97,10 @@ def test_drop_says_what_was_done(outlive: Outlive, admin: str) -> None:
 def test_certificates_are_for_a_sidecar(outlive: Outlive) -> None:
     done = outlive("deadletter", "list", "--tls", "tls")
     assert done == (2, "", "error: --tls goes with --admin - command line - leave it out, or give --admin URL\n")
+
+
+def test_an_empty_list_may_prove_nothing(outlive: Outlive, admin: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(PAGES, "GET /deadletters", (200, {"letters": [], "may_be_incomplete": True}))
+    listed = outlive("deadletter", "list", "--admin", admin, "-o", "json")
+    assert json.loads(listed.out) == []
+    assert "there may be more" in listed.err

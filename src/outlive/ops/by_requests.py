@@ -41,7 +41,7 @@ class ByRequests:
         self._copy.recovery.on_ready = lambda ready: turned()
         self._front = compose.front(config, self._copy.desk, shares)
         local = is_loopback(split_address(config.admin)[0])
-        self._dead_letters = DeadLetters(self._copy.desk, self._copy.applier, local=local)
+        self._dead_letters = DeadLetters(self._copy, local=local)
 
     @property
     def ready(self) -> bool:

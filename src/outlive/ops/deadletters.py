@@ -40,11 +40,10 @@ from outlive.intercept.connection import Respond
 from outlive.ops.members import JSON
 from outlive.protocols.problems import problem
 from outlive.protocols.requests import Request
-from outlive.replica.apply import Applier
-from outlive.replica.desk import AnswerDesk
 from outlive.replica.halts import Ruling
 from outlive.replica.letters import LACKS_STATE_HINT, Letter, is_halt, letter
 from outlive.replica.notes import Note, Resume, SetAside
+from outlive.replica.wiring import Copy
 from outlive.types import Call, Index, Outcome, Reply
 
 _REBUILT = (
@@ -56,10 +55,11 @@ _REBUILT = (
 class DeadLetters:
     """Answers requests for /deadletters. `local` says that the listener is on loopback."""
 
-    def __init__(self, desk: AnswerDesk, applier: Applier, *, local: bool) -> None:
-        self._desk = desk
-        self._applier = applier
-        self._rulings = applier.majority.rulings
+    def __init__(self, copy: Copy, *, local: bool) -> None:
+        self._desk = copy.desk
+        self._applier = copy.applier
+        self._recovery = copy.recovery
+        self._rulings = copy.applier.majority.rulings
         self._local = local
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -87,7 +87,8 @@ class DeadLetters:
         path, _, query = request.target.partition(b"?")
         match request.method, path.decode("ascii").split("/")[2:]:
             case ((b"GET" | b"HEAD"), []):
-                respond(_json({"letters": [self._row(each) for each in letters.values()]}), b"", False)
+                rows = [self._row(each) for each in letters.values()]
+                respond(_json({"letters": rows, "may_be_incomplete": not self._recovery.ready}), b"", False)
             case ((b"GET" | b"HEAD"), [index]) if index in letters:
                 found = letters[index]
                 whole = self._row(found) | {"head": found.head.decode("latin-1"), "body": found.body}

@@ -21,6 +21,7 @@ app = typer.Typer(
     each copy.""",
 )
 
+INCOMPLETE = "warning: this list is from a copy that is not ready, and there may be more - see `outlive status`"
 SILENT_HINT = (
     "if a `silent` request is quick as a rule, an earlier one may have left the service hanging, as by a lock that it"
     " kept; then each replay does so too, and dropping the silent one won't help: mend the service, and run it with"
@@ -44,7 +45,10 @@ def list_letters(
     color: Color = "auto",
 ) -> None:
     """Show which there are, and why; neither their fields nor their bodies, which may be secret."""
-    letters = _ask(data_dir, admin, tls)["letters"]
+    answer = _ask(data_dir, admin, tls)
+    letters = answer["letters"]
+    if answer.get("may_be_incomplete"):
+        print(INCOMPLETE, file=sys.stderr)
     if output_format == "json":
         print(json.dumps(letters, indent=2))
     else:

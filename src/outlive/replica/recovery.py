@@ -301,7 +301,7 @@ class Recovery:
             if self._inquest.has_sent_dummy:
                 self._applier.stop()
                 self._blame_request()
-                return "it was sent a request that no other copy got"
+                return "Outlive has sent it a test request, to learn what ends it"
         self._applier.advance()
         while True:
             while not await self._is_level():
