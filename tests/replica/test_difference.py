@@ -520,7 +520,7 @@ def test_a_database_whose_name_leaves_no_room_for_a_journal_is_compared(pair: Pa
 
 @pytest.mark.parametrize("pattern", ["/*/seen", f"/{'u' * 249}...{'p' * 250}"], ids=["whole", "as shown"])
 def test_a_place_is_ignored_however_long_its_keys_are(pair: Pair, pattern: str) -> None:
-    states = (json.dumps({"u" * 300: {"seen": {"p" * 300: n}}, "n": n}).encode() for n in (1, 2))
+    states = (json.dumps({"u" * 9000: {"seen": {"p" * 9000: n}}, "n": n}).encode() for n in (1, 2))
     assert [found.where for found in pair.of(*states, ignored=(pattern,))] == ["/n"]
 
 

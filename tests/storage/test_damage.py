@@ -217,7 +217,7 @@ from outlive.storage.lmdb import LmdbStore
 from outlive.types import Ballot, Batch, Vote
 
 chosen = int(sys.argv[2])
-store = LmdbStore(Path(sys.argv[1]), Identity("bank", 1, 1, "paxos"))
+store = LmdbStore(Path(sys.argv[1]), Identity("bank", 1, 1, "paxos"), verify=lambda *_: ())  # as if damaged later
 promised = store.recover().promised
 votes = [(slot, Vote(promised, Batch(1, b"x" * 3000))) for slot in range(chosen + 20, chosen + 30)]
 for _ in range(10):

@@ -80,7 +80,9 @@ _DEPTH_MAX = 100
 _DIGITS_MAX = 300
 _EXPONENT_CHARACTERS_MAX = 8
 _PLACE_END_CHARACTERS = 250
-"""Of a longer place only so much of both ends is kept. It gets into /status, and clients choose the keys."""
+"""Of a longer key or place only so much of both ends is kept. It gets into /status, and clients choose the keys."""
+_MATCHED_END_CHARACTERS = 2500
+"""The same for what patterns are matched with. It has room for nine keys of any length."""
 _BETWEEN_WORDS = re.compile(rb"[\s\"',;=<>{}\[\]]+")
 
 
@@ -138,15 +140,18 @@ def differences(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[st
     yield from (_shown(place) for place in found if not _is_ignored(place, ignored))
 
 
-def _shown(place: Difference) -> Difference:
-    where, end = place.where, _PLACE_END_CHARACTERS
-    short = where if len(where) <= 2 * end else f"{where[:end]}...{where[-end:]}"
-    return msgspec.structs.replace(place, where=encodable(short))
+def _shown(place: Difference, end: int = _PLACE_END_CHARACTERS) -> Difference:
+    return msgspec.structs.replace(place, where=encodable(_shortened(place.where, end)))
+
+
+def _shortened(text: str, end: int = _PLACE_END_CHARACTERS) -> str:
+    return text if len(text) <= 2 * end else f"{text[:end]}...{text[-end:]}"
 
 
 def _is_ignored(place: Difference, ignored: Sequence[str]) -> bool:
     """An operator may name it as it is, or as it was shown."""
-    return any(map(_shown(place).is_within, ignored)) or any(map(place.is_within, ignored))
+    spellings = {_shown(place), _shown(place, _MATCHED_END_CHARACTERS)}
+    return any(one.is_within(pattern) for one in spellings for pattern in ignored)
 
 
 def first_difference(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[str]) -> Difference | None:
@@ -432,7 +437,7 @@ def _as_text(number: object) -> str:
 def _of_values(where: str, one: Any, other: Any, ignored: Sequence[str]) -> Iterator[Difference]:
     if isinstance(one, dict) and isinstance(other, dict):
         for key in sorted(one.keys() | other.keys()):
-            place = "{}/{}".format(where, key.replace("~", "~0").replace("/", "~1"))
+            place = "{}/{}".format(where, _shortened(key).replace("~", "~0").replace("/", "~1"))
             if key in one and key in other:
                 yield from _of_values(place, one[key], other[key], ignored)
             else:
