@@ -291,9 +291,10 @@ def test_a_drill_ends_in_the_middle_of_a_long_comparison(tmp_path: Path) -> None
 
 @pytest.mark.parametrize(("replica", "living"), [("/runs/a/r2", "/runs/a/r1"), ("/var/lib/bank", "/var/lib/bank")])
 def test_a_stand_in_may_name_its_own_directory_and_port_in_an_answer(replica: str, living: str) -> None:
-    pattern = homes(Path(replica, "data/drill/work"))
+    pattern = homes(Path(replica, "data/drill/work"), ["127.0.0.1:4001", "127.0.0.1:3001"])
     answers = f"{replica}/data/drill/place/7 localhost:4001/7", f"{living}/place/7 localhost:3001/7"
     assert [pattern.sub(b"", answer.encode()) for answer in answers] == [b"/place/7 /7"] * 2
+    assert not pattern.search(b"127.0.0.1:5001 localhost:30010"), "an export may forget which of those are taken"
 
 
 def test_no_stand_in_gets_a_state_that_leads_into_the_living_copy() -> None:

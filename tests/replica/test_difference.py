@@ -515,6 +515,16 @@ def test_a_database_whose_name_leaves_no_room_for_a_journal_is_compared(pair: Pa
     assert [found.where for found in pair.of_directories()] == ["pid"]
 
 
+def test_tables_in_an_order_that_only_the_service_knows_are_compared_by_cells(pair: Pair) -> None:
+    for place in pair.places:
+        with closing(sqlite3.connect(place / "db")) as database, database:
+            database.create_collation("backwards", lambda one, other: (one < other) - (one > other))
+            for table, note in (("equal", ""), ("unequal", place.name)):
+                database.execute(f"CREATE TABLE {table} (tag COLLATE backwards PRIMARY KEY, note) WITHOUT ROWID")
+                database.executemany(f"INSERT INTO {table} VALUES (?, ?)", [("x", note), ("y", "")])
+    assert [*map(str, pair.of_directories())] == ["db, table unequal, row 2, column note"]
+
+
 # --- ignored places --------------------------------------------------------------------------------------------------
 
 

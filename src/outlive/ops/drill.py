@@ -84,7 +84,7 @@ async def perform(config: SidecarConfig, home: Path, job: Job) -> DrillReport:
             give_way()
 
     # -P: the directory we happen to be in may hold modules with the names of ours.
-    command = (sys.executable, "-P", "-m", "outlive.ops.stand_in", job, str(home))
+    command = (sys.executable, "-P", "-m", "outlive.ops.stand_in", job, str(home), config.app.address, config.client)
     with output.open("wb") as file:
         child = await asyncio.create_subprocess_exec(
             *command,

@@ -1,5 +1,6 @@
-"""The process that runs a stand-in: `python -m outlive.ops.stand_in JOB HOME`.
+"""The process that runs a stand-in: `python -m outlive.ops.stand_in JOB HOME ADDRESS...`.
 
+The addresses are those that the living copy was told: its own, and that of its sidecar.
 It finds the stand-in's settings in HOME, and leaves a report there. What it finds in `HOME/work` depends on the job:
 
     drill         two snapshots, and the log from the first on
@@ -22,6 +23,7 @@ from pathlib import Path
 import msgspec
 
 from outlive import limits
+from outlive.addresses import split_address
 from outlive.config import SidecarConfig, load_sidecar
 from outlive.errors import OutliveError
 from outlive.ops import compose
@@ -53,7 +55,7 @@ STEP_LIMITS = (
 """All become a stand-in's `start_seconds`: it gives way to other processes, and so is slow on a busy machine."""
 
 
-def main(job: Job, home: Path) -> None:
+def main(job: Job, home: Path, *living: str) -> None:
     """Carry out the job in `home`."""
     if job != "cross-check":  # which opens a replica's own log
         os.fsync = lambda fd: None  # nothing here has to survive, and the log of the living copy needs the disk
@@ -63,14 +65,14 @@ def main(job: Job, home: Path) -> None:
     if config.app.home is not None:
         show_home(Path(config.app.home))
     try:
-        report = asyncio.run(_carried_out(job, config, home / WORK))
+        report = asyncio.run(_carried_out(job, config, home / WORK, living))
     except asyncio.CancelledError:  # the service is ended by now; an exit code would count as a failed drill
         signal.raise_signal(signal.SIGTERM)
         raise
     (home / REPORT).write_bytes(msgspec.json.encode(report))
 
 
-async def _carried_out(job: Job, config: SidecarConfig, work: Path) -> DrillReport:
+async def _carried_out(job: Job, config: SidecarConfig, work: Path, living: Sequence[str]) -> DrillReport:
     task = asyncio.current_task()
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
@@ -81,7 +83,8 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path) -> DrillRepo
     # Directories that need not last are not flushed to the disk.
     service = compose.service(msgspec.structs.replace(config, state="volatile"))
     options = compose.copy_options(config, first_life=True)
-    stand_in = StandIn(work, service, driver, compose.samples(config), options, config.snapshot.ignore, homes(work))
+    own = homes(work, [config.app.address, config.client, *living])
+    stand_in = StandIn(work, service, driver, compose.samples(config), options, config.snapshot.ignore, own)
     given = SnapshotStore(work, config.cluster).held
     if job == "read-back":
         return await _read_back(stand_in, given[0], config, work)
@@ -161,12 +164,16 @@ def _start_for(end: Snapshot, given: Sequence[Snapshot], log_start: Slot) -> Sna
     return next((one for one in reversed(own) if end.index - one.index <= CHECKED_COMMANDS), own[0])
 
 
-def homes(work: Path) -> re.Pattern[bytes]:
-    """Return what matches directory and address of this stand-in, and of a living copy here or in the same run."""
+def homes(work: Path, addresses: Iterable[str]) -> re.Pattern[bytes]:
+    """Return what matches the directory of this stand-in, and of a living copy here or in the same run.
+
+    It matches the ports of `addresses` on loopback too, but no others: a service may hand those out as its data.
+    """
     own, replica = work.parent, work.parents[2]
     own_path, replica_path, run = (re.escape(os.fsencode(path)) for path in (own, replica, replica.parent))
-    return re.compile(rb"%b|%b/r\d+|%b|(?:localhost|127\.0\.0\.1):\d+" % (own_path, run, replica_path))
+    ports = b"|".join(b"%d" % split_address(address)[1] for address in addresses)
+    return re.compile(rb"%b|%b/r\d+|%b|(?:localhost|127\.0\.0\.1):(?:%b)(?!\d)" % (own_path, run, replica_path, ports))
 
 
 if __name__ == "__main__":
-    main(msgspec.convert(sys.argv[1], Job), Path(sys.argv[2]))
+    main(msgspec.convert(sys.argv[1], Job), Path(sys.argv[2]), *sys.argv[3:])

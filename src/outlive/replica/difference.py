@@ -50,6 +50,11 @@ _COMPUTED_PARTS = """
     SELECT 1 FROM pragma_index_list(:table) AS one, pragma_index_xinfo(one.name) WHERE partial OR cid = -2
 """
 """Virtual columns, and indexes with a condition or on an expression. An integrity check would compute them all."""
+_OWN_COLLATIONS = """
+    SELECT DISTINCT coll FROM pragma_index_list(?) AS one, pragma_index_xinfo(one.name)
+    WHERE upper(coll) NOT IN ('BINARY', 'NOCASE', 'RTRIM')
+"""
+"""Those of a table's indexes that only the service has."""
 _READ_AS_NUMBER = re.compile(r"[-+]?[0-9]")
 """The integrity check takes such a name for a number of errors, and checks all tables."""
 _CHECKED_SCHEMA_MAX = 1000
@@ -314,6 +319,9 @@ def _is_virtual(made_by: bytes | None) -> bool:
 
 
 def _of_tables(where: str, table: str, first: sqlite3.Connection, second: sqlite3.Connection) -> Iterator[Difference]:
+    for database in (first, second):  # a table WITHOUT ROWID can't be opened without them, though a scan calls none
+        for (collation,) in database.execute(_OWN_COLLATIONS, (table,)).fetchall():
+            database.create_collation(collation.decode(), lambda one, other: 0)
     ours, theirs = _columns(first, table), _columns(second, table)
     for column in sorted({*ours} ^ {*theirs}):
         yield Difference(f"{where}, column {column}", _ONE_SIDED, CHANCE, "one" if column in ours else "other")
@@ -325,11 +333,12 @@ def _of_tables(where: str, table: str, first: sqlite3.Connection, second: sqlite
 def _damage(database: sqlite3.Connection, table: str) -> object:
     """Return the first thing that SQLite finds wrong with a table. A damaged index hides rows that a scan finds."""
     try:
-        if _READ_AS_NUMBER.match(table) or database.execute(_COMPUTED_PARTS, {"table": table}).fetchone():
+        has_computed_parts = database.execute(_COMPUTED_PARTS, {"table": table}).fetchone()
+        if _READ_AS_NUMBER.match(table) or has_computed_parts or database.execute(_OWN_COLLATIONS, (table,)).fetchone():
             return (b"ok",)
         database.execute("PRAGMA ignore_check_constraints = ON")
         return database.execute(f"PRAGMA integrity_check({_quoted(table)})").fetchone()
-    except sqlite3.Error as error:  # also for a collation that only the service has; then it is the same at both
+    except sqlite3.Error as error:
         return str(error)
 
 
