@@ -28,6 +28,7 @@ _RECORD = struct.Struct(">IBQQQII")  # crc of the rest, version, identity tag, s
 _META = struct.Struct(f">IBQ QIQ QI QQQI QII {LOG_DIGEST_SUMS}Q")  # crc of the rest, version, tag, StoreMeta in order
 _MEMBERSHIP = struct.Struct(">IBQ")  # crc of the rest, version, identity tag; then the membership as MessagePack
 _DIGESTED = struct.Struct(">QI")
+RESTART = "check the disk; the next start repairs that from a peer, or says why it can't"
 _REJOIN = "this replica must rejoin as a new member"
 
 
@@ -82,7 +83,7 @@ def record_ballot(data: bytes | memoryview) -> Ballot:
 
 
 def _damaged(slot: Slot, how: str) -> StorageBroken:
-    return StorageBroken(f"log record of slot {slot} {how}", _REJOIN)
+    return StorageBroken(f"log record of slot {slot} {how}", RESTART)
 
 
 class StoreMeta(NamedTuple):

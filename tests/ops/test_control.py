@@ -29,6 +29,7 @@ class FakeRun:
 
     def __init__(self, directory: Path, port: int) -> None:
         self.info = RunInfo(1, "c", "http://127.0.0.1:1", f"http://127.0.0.1:{port}")
+        (directory / "sidecar.toml").touch()
         self.children = {
             "r1": Child("r1", directory / "sidecar.toml", Display(Console(), live=False), 0, lambda: False)
         }

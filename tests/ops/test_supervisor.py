@@ -62,6 +62,17 @@ def test_a_life_of_kills_pauses_and_a_drain(start: Callable[..., Running]) -> No
     assert not any(psutil.pid_exists(row[key]) for row in after.values() for key in ("app_pid", "sidecar_pid"))
 
 
+def test_no_sidecar_starts_with_settings_that_have_changed(start: Callable[..., Running]) -> None:
+    """One flipped bit in the scope of keys would have a retry executed again."""
+    run = start("--replicas", "1")
+    run.wait(all_in("ready"))
+    settings = run.directory.replica("r1") / "sidecar.toml"
+    settings.write_text(settings.read_text().replace("Authorization", "Authorizatioo"))
+    run.ask("/replicas/r1/kill?what=sidecar", "POST")
+    assert run.process.wait(15) == Misuse.exit_code
+    assert f"changed during this run - {settings}" in settings.with_name("log").read_text()
+
+
 def test_a_newcomer_can_follow_one_that_never_became_a_member(start: Callable[..., Running]) -> None:
     """That one was started since nobody knew whether it had been added."""
     run = start("--replicas", "1")

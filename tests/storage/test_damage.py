@@ -195,7 +195,7 @@ class TestRepair:
     def test_damage_that_comes_to_light_later_ends_the_process_and_is_repaired_after(self, directory: Path) -> None:
         store = LmdbStore(directory, IDENTITY)
         spoil(directory, value(350))
-        with pytest.raises(StorageBroken, match="slot 350 has a wrong checksum"):
+        with pytest.raises(StorageBroken, match=r"slot 350 has a wrong checksum - .* the next start repairs that"):
             store.read(350, 350, 1000)
         with pytest.raises(StorageBroken, match="slot 350 has a wrong checksum"):
             store.commit([Persist(1, BALLOT, [], CHOSEN)])

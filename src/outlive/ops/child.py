@@ -2,8 +2,10 @@
 
 A sidecar that dies is started again after a wait that doubles from BACKOFF_SECONDS_MIN and is forgotten after
 BACKOFF_RESET_SECONDS of life. Two ends are final, because another try cannot help: wrong usage (exit 2) and a refused
-identity (exit 3). The sidecar gets a session of its own, so that Ctrl-C reaches the supervisor alone and requests in
-flight can be finished; it asks the kernel to be told when the supervisor dies (`procs.die_with_parent`).
+identity (exit 3). Nor is one started with settings that have changed on disk, for its copy might part from the others.
+
+The sidecar gets a session of its own, so that Ctrl-C reaches the supervisor alone and requests in flight can be
+finished; it asks the kernel to be told when the supervisor dies (`procs.die_with_parent`).
 """
 
 from __future__ import annotations
@@ -32,6 +34,9 @@ FINAL_CODES = {
     Misuse.exit_code: "it refused its settings",
     IdentityRefused.exit_code: "it was removed, or can't go on as this member",
 }
+CHANGED_SETTINGS = (
+    "error: changed during this run - %s - if nobody has edited it, check the disk; then restart the run\n"
+)
 LAST_WORDS_SECONDS_MAX = 1.0
 """A service that outlives its sidecar may hold the pipe open; its words are not waited for any longer than this."""
 What = Literal["app", "sidecar", "both"]
@@ -49,6 +54,7 @@ class Child:
         """How often in a row the sidecar has ended with an error, without having been ready."""
         self.exit_code: int | None = None
         self._config = config
+        self._settings = config.read_bytes()
         self._display = display
         self._has_run = has_run
         self._queue = queue
@@ -124,8 +130,11 @@ class Child:
         self.paused = False
 
     async def _run_once(self, pipe: int) -> int:
-        # -P: a module of that name in the user's directory must not shadow one of ours.
         try:
+            if self._config.read_bytes() != self._settings:
+                os.write(pipe, os.fsencode(CHANGED_SETTINGS % self._config))
+                return Misuse.exit_code
+            # -P: a module of that name in the user's directory must not shadow one of ours.
             self._process = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-P", "-m", "outlive", "sidecar", "--config", str(self._config)),
                 *(["--has-run"] if self._has_run() else []),

@@ -44,6 +44,7 @@ from outlive.durable import fsync_path
 from outlive.errors import IdentityRefused, Misuse, StorageBroken
 from outlive.limits import ASYNC_SYNC_SECONDS, LOG_COUNTS_SLOTS, LOG_TRIM_RECORDS_MAX
 from outlive.records import (
+    RESTART,
     StoreMeta,
     decode_membership,
     decode_meta,
@@ -385,7 +386,7 @@ def _trimmed(txn: lmdb.Transaction, meta: StoreMeta, records_max: int) -> digest
 def _present(txn: lmdb.Transaction, slot: Slot) -> bytes | memoryview:
     data = txn.get(slot_key(slot))
     if data is None:
-        raise StorageBroken(f"log record of slot {slot} is missing", REJOIN)
+        raise StorageBroken(f"log record of slot {slot} is missing", RESTART)
     return data
 
 
