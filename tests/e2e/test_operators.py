@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import shlex
 import shutil
@@ -228,3 +229,30 @@ def test_a_replica_whose_log_the_others_contradict_keeps_its_own_writes(clusters
     rescue = ["members", "rescue", "r3", "--majority-is-lost", "--data-dir", str(data)]
     subprocess.run([sys.executable, "-m", "outlive", *rescue], check=True)
     assert items(clusters.start((*ITEMS, "items"), *DIRECTORY)) == ["both", "only at r3"]
+
+
+def test_no_version_with_other_rules_takes_over_the_log_before_a_snapshot(clusters: Clusters, tmp_path: Path) -> None:
+    """The copies would start from that snapshot, and nobody would know until a newcomer executes the log."""
+    (project := tmp_path / "project").mkdir()
+    app, source = project / "app.py", Path(ITEMS[1]).read_text()
+    command, options = (sys.executable, app.name, "items"), (*DIRECTORY, "--keep-log")
+    for item in ("before", "after"):  # a deploy
+        app.write_text(f"{source}# {item}\n")
+        cluster = clusters.start(command, *DIRECTORY, project=project)
+        assert post(cluster, item) == 201
+        assert cluster.stop() == 0
+    for old, new, place in (("len(items())", "0", "POST /, its answer"), (", item]", ", item.upper()]", "items/1")):
+        app.write_text(source.replace(old, new))
+        refused = Cluster(command, cluster.directory, *options, project=project)
+        clusters.started.append(refused)
+        assert refused.process.wait(60) == 3
+        said = f"executes the log otherwise: {place} - "
+        eventually(functools.partial(has_said, refused, said), 5, "it says where")
+    app.write_text(f"{source}# only a comment\n")
+    cluster = clusters.start(command, *options, project=project)
+    assert items(cluster) == ["before", "after"]
+    assert "could not be checked" not in cluster.log()
+
+
+def has_said(cluster: Cluster, words: str) -> bool:
+    return words in cluster.log()

@@ -18,7 +18,7 @@ from outlive import limits
 from outlive.ops.cross_check import unchecked
 from outlive.ordering import Delivered
 from outlive.protocols.fields import HttpLimits
-from outlive.replica.cross_check import Kind, cross_check, kinds_of_writes, probes_for, restarts_for
+from outlive.replica.cross_check import Kind, check_successor, cross_check, kinds_of_writes, probes_for, restarts_for
 from outlive.replica.drill_verdict import DrillReport, living_outcomes
 from outlive.replica.drivers import HttpDriver
 from outlive.replica.misread import KeptMisread, Misread
@@ -122,13 +122,15 @@ class Checked:
     async def report(
         self, *ignored: str, start: Snapshot | None = None, later: Snapshot | None = None, end: Snapshot | None = None
     ) -> DrillReport:
+        log = self.log[start.slot if start else 0 :]
+        return await cross_check(self.stand_in(*ignored), start, end or self.snapshot(), log, self.errors, later)
+
+    def stand_in(self, *ignored: str) -> StandIn:
         address, work = self.shop.address, self.directory / str(len(self.process.lives))
         driver, samples = HttpDriver(address, "/snapshot", "/snapshot"), Samples(address, ignored)
-        stand_in = StandIn(
+        return StandIn(
             work, self.process, driver, samples, CopyOptions(CLUSTER, ALONE, address, work, HttpLimits()), ignored
         )
-        log = self.log[start.slot if start else 0 :]
-        return await cross_check(stand_in, start, end or self.snapshot(), log, self.errors, later)
 
 
 @pytest.fixture
@@ -439,3 +441,15 @@ async def test_what_only_the_very_next_write_needs_is_found(tmp_path: Path) -> N
     checked = Checked(tmp_path, [b"/like", b"/unlike", b"/orders", b"/tickets"] * 2 + [b"/orders"], refused=0)
     checked.shop.forgets = ("likes",)
     assert "POST /unlike" in (await checked.report()).why
+
+
+@pytest.mark.parametrize(("forgot", "result"), [((), "passed"), (("likes",), "unclear")])
+async def test_a_version_that_mends_the_export_may_take_over_the_log(
+    checked: Checked, forgot: tuple[str, ...], result: str
+) -> None:
+    checked.shop.forgets = forgot
+    state = b"".join(checked.snapshot().service())
+    end = made(SnapshotStore(checked.directory / "no answers", CLUSTER), 5, state, SessionTable().dump())
+    checked.shop.forgets = ()
+    report = await check_successor(checked.stand_in(), None, end, checked.log, {})
+    assert (report.result, "a change in /likes" in report.why) == (result, bool(forgot))

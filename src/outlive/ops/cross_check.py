@@ -2,6 +2,8 @@
 
 This is the last moment at which that version can be run: its settings and its copy of the project are still there. What
 is found is left for the sidecars as a wrong sample read. Then they start further back, and a deploy is refused.
+
+A version that takes over the log by `--keep-log` is checked too, before it is put on record.
 """
 
 from __future__ import annotations
@@ -9,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -35,6 +37,11 @@ STILL_CHECKING = (
 NOT_CHECKED = "the last snapshot could not be checked, and a deploy keeps nothing else"
 CRASHED_HINT = "try again; to deploy without the check, set snapshot.drill = false for one run"
 RUN_ONCE_HINT = "first run the last version here once; or, to deploy unchecked, set snapshot.drill = false for one run"
+KEEP_LOG_HINT = (
+    "to keep the old writes as the last snapshot has them, add --trust snapshot; only if this version mends the"
+    " export, add --trust log, which executes them by its rules"
+)
+LOG_NOT_CHECKED = "this version could not be checked against the log: %s - see that it stores old writes as before"
 
 
 class _NoSettings(Misuse):
@@ -80,6 +87,27 @@ def check_snapshots(
     elif warning := unchecked(report):
         note(f"warning: {warning}")
     return report
+
+
+def refuse_other_rules(
+    replicas: Sequence[Stopped], configs: Mapping[int, SidecarConfig], note: Callable[[str], None]
+) -> None:
+    """Raise IdentityRefused if a service with these `configs` executes the log otherwise than the snapshot's taker.
+
+    The copies start from that snapshot, so only a new member would find out. By then the log has writes by both rules,
+    and neither version can execute it.
+    """
+    replica = newest_holders(replicas)[0]
+    note("checking this version against the log")
+    try:
+        replica = _to_check(replica, replicas, configs[replica.identity.replica].snapshot.ignore, drops_log=False)
+        report = asyncio.run(_perform(replica, configs[replica.identity.replica], SECONDS_MAX, note))
+    except (OutliveError, OSError) as error:
+        report = DrillReport("unclear", str(error))
+    if report.result == "unlike_log":
+        raise IdentityRefused(f"this version executes the log otherwise: {report.why} - --keep-log", KEEP_LOG_HINT)
+    if report.result != "passed":
+        note(f"warning: {LOG_NOT_CHECKED % report.why}")
 
 
 def unchecked(report: DrillReport | None) -> str:

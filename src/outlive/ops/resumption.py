@@ -13,20 +13,21 @@ for all copies: one that started elsewhere would part from the others. The steps
     else, it is not what the log leads to            the run is refused
     else, it is in doubt, and the service changed    that version's are put aside: nobody could check them later
     else, it has passed, and most have it            those that are behind get it: theirs was not checked
+    --keep-log, and the last snapshot is sound       the new version is refused if its replay comes to something else
 
 A deploy takes only the check and the refusals from here. The rest is in `rundir.RunDirectory.admit`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import msgspec
 
-from outlive.config import ConfigRefused, RunConfig, load_sidecar
+from outlive.config import ConfigRefused, RunConfig, SidecarConfig, load_sidecar
 from outlive.errors import IdentityRefused, Misuse, OutliveError
-from outlive.ops.cross_check import check_snapshots, unchecked
+from outlive.ops.cross_check import check_snapshots, refuse_other_rules, unchecked
 from outlive.ops.rundir import ClusterInfo, RunDirectory, Trust
 from outlive.ops.version import (
     Version,
@@ -80,14 +81,16 @@ class Resumption:
         self.replays_other_version = False
         """This version has taken over the log of another, by `--keep-log`."""
         self._run, self._directory, self._note, self._trust = run, directory, note, trust
+        self._was_inconclusive = False
+        """The cross-check came to no whole result."""
         self._ignored = run.snapshot.ignore
+        self._driver = "directory" if run.state == "directory" else run.snapshot.driver
 
     def prepare(self, cluster: ClusterInfo, version: Version, *, keep_log: bool) -> ClusterInfo:
         """Return the cluster, with any new doubt. Raises IdentityRefused, Misuse or StorageBroken."""
-        driver = "directory" if self._run.state == "directory" else self._run.snapshot.driver
         is_other = cluster.versions[:1] != [version]
-        is_deploy, has_drills = is_other and not keep_log, driver != "none" and self._run.snapshot.drill
-        self._directory.refuse_other_driver(cluster, driver, drops_log=is_deploy or self._trust == "snapshot")
+        is_deploy, has_drills = is_other and not keep_log, self._driver != "none" and self._run.snapshot.drill
+        self._directory.refuse_other_driver(cluster, self._driver, drops_log=is_deploy or self._trust == "snapshot")
         if not cluster.versions:
             return cluster
         self.replays_other_version = is_other and keep_log
@@ -109,6 +112,22 @@ class Resumption:
                 self._warn_of_old_conversion(cluster, version)
             self._compare(cluster)
         return cluster
+
+    def check_kept_log(self, cluster: ClusterInfo, version: Version, configs: Mapping[int, SidecarConfig]) -> None:
+        """After `prepare`, raise IdentityRefused if `--keep-log` is wrong for a version that would run with `configs`.
+
+        Not if the user has chosen by `--trust`, nor if the last version has failed: this one may mend that.
+        """
+        if self._trust or self._run.state == "contract" or not self._run.snapshot.drill:
+            return
+        replicas = [one for one in startable(self._directory.stopped(cluster)) if one.snapshot()]
+        newest = newest_snapshot(replicas)
+        if newest is None or (taker := newest.manifest.version) == version.digest or self._driver == "none":
+            return
+        if not (
+            self._was_inconclusive or cluster.snapshots_doubted or leaves_state_out(replicas, taker, self._ignored)
+        ):
+            refuse_other_rules(replicas, configs, self._note)
 
     def _refuse_without_data(self, cluster: ClusterInfo) -> None:
         """A disk that is mounted later would bring the old code, snapshots and log along, and nothing would tell."""
@@ -150,6 +169,7 @@ class Resumption:
         replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
         report = check_snapshots(startable(replicas), last, self._run, self._note, drops_log=is_deploy)
         self.unchecked = unchecked(report)
+        self._was_inconclusive = bool(self.unchecked)
         if report is not None and report.result == "unlike_log" and self._trust != "snapshot":
             what = f"the last snapshot and the log differ in {report.why} - {self._directory.path}"
             raise IdentityRefused(what, UNLIKE_HINT)

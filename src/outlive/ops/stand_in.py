@@ -31,7 +31,7 @@ from outlive.ops.drill import REPORT, SETTINGS, Job
 from outlive.ops.mounts import show_home
 from outlive.ops.rundir import CLUSTER_NAME
 from outlive.ops.version import Stopped
-from outlive.replica.cross_check import cross_check
+from outlive.replica.cross_check import check_successor, cross_check
 from outlive.replica.difference import gravest_differences
 from outlive.replica.drill import WORK, copied_errors, copied_log
 from outlive.replica.drill_verdict import DrillReport, carry_out, not_taken_back, what_happens
@@ -90,7 +90,7 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path, living: Sequ
         return await _read_back(stand_in, given[0], config, work)
     if job == "cross-check":
         replica = Stopped(work.parents[1], compose.identity(config))
-        return await _cross_checked(stand_in, given, replica, options.majority.noise)
+        return await _cross_checked(stand_in, given, replica, config)
     end, start = given  # newest first
     entries = copied_log(work)
     data = itertools.chain(start.service(), (entry.batch.payload for entry in entries))
@@ -129,7 +129,7 @@ def living_path(living: Path, data: Iterable[bytes]) -> str:
 
 
 async def _cross_checked(
-    stand_in: StandIn, given: Sequence[Snapshot], replica: Stopped, noise: Iterable[str]
+    stand_in: StandIn, given: Sequence[Snapshot], replica: Stopped, config: SidecarConfig
 ) -> DrillReport:
     """The log is read here and not by the run, since a damaged one may kill whoever reads it."""
     end = given[0]
@@ -142,8 +142,10 @@ async def _cross_checked(
         return DrillReport("unclear", error.what)
     if not log or log[-1].point < end.slot:
         return DrillReport("unclear", "the log here ends before it")
-    ledger = replica.answers(noise)
+    ledger = replica.answers(config.ignored_fields)
     errors = ledger.server_errors(ledger.first, min(end.index, ledger.last)) if ledger else {}
+    if end.manifest.version != config.version:
+        return await check_successor(stand_in, start, end, log, errors)
     later = next((one for one in given if log[0].point <= one.slot and one.index < end.index), None)
     return await cross_check(stand_in, start, end, log, errors, later)
 

@@ -98,10 +98,10 @@ class Supervisor:
         version = Version(run.command, self._project.copy(draft, run.command))
         self._run, self._directory, self._display = run, directory, display
         self._resumption = Resumption(run, directory, display.note, trust)
-        self._cluster = self._admit(cluster, version, keep_log=keep_log)
+        self._file_times = {} if files else keep_file_times(draft, version, cluster.file_times)
+        self._cluster = self._admit(cluster, version, draft, plan, keep_log=keep_log)
         self._recorded = directory.known_cluster()
         """What the disk has of it. The cross-check may have added a doubt since."""
-        self._file_times = {} if files else keep_file_times(draft, version, cluster.file_times)
         replace_project(directory.project, draft, map(directory.replica, directory.replica_names()))
         self._shared_port = ports.reserve(plan.front)
         self._front = plan.front
@@ -123,7 +123,9 @@ class Supervisor:
         self._stop_now = asyncio.Event()
         self._warned_of_stop = False
 
-    def _admit(self, cluster: ClusterInfo, version: Version, *, keep_log: bool) -> ClusterInfo:
+    def _admit(
+        self, cluster: ClusterInfo, version: Version, draft: Path, plan: PortPlan, *, keep_log: bool
+    ) -> ClusterInfo:
         """Return the cluster with this version on record, and tell the user which data it goes on with."""
         run, directory, note = self._run, self._directory, self._display.note
         ignored, contract = run.snapshot.ignore, run.state == "contract"
@@ -139,6 +141,8 @@ class Supervisor:
         keep_log |= bool(run.files)  # by files, nothing that was answered is executed again
         if not run.files:
             cluster = self._resumption.prepare(cluster, version, keep_log=keep_log)
+        if self._resumption.replays_other_version:
+            self._resumption.check_kept_log(cluster, version, self._draft_configs(cluster, version, draft, plan))
         cluster = directory.admit(cluster, version, keep_log=keep_log, ignored=ignored, contract=contract)
         if cluster.left_at is not None:
             lacks = f"whatever was written in {directory.path.parent} since, or in another before-N"
@@ -150,6 +154,14 @@ class Supervisor:
         for warning in directory.warnings:
             note(f"warning: {warning}")
         return cluster
+
+    def _draft_configs(
+        self, cluster: ClusterInfo, version: Version, draft: Path, plan: PortPlan
+    ) -> dict[int, SidecarConfig]:
+        """Return each replica's settings for a version that is not admitted yet, and has its files in `draft`."""
+        replace = msgspec.structs.replace
+        configs = sidecar_configs(self._run, plan, replace(cluster, versions=[version]), self._directory, self._project)
+        return {one.replica: replace(one, app=replace(one.app, template=str(draft))) for one in configs}
 
     async def run(self) -> int:
         """Run until stopped; returns the exit code."""

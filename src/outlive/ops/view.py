@@ -84,8 +84,8 @@ OUTVOTED_HINT = (
     " what that request did"
 )
 AFTER_KEEP_LOG = (
-    "if the refusals began with this run's --keep-log, the new code answers old requests differently: reads show that,"
-    " and a drop accepts it; to undo it, first run the old code with --keep-log"
+    "if the refusals began with this run's --keep-log, the new code answers old requests differently: a drop accepts"
+    " that, even if reads still show the old values; to undo it, first run the old code with --keep-log"
 )
 NO_DRILL = "no replica has finished a restore drill since its last start: one begins after two new snapshots"
 NOBODY_RESTORED = "no copy serves: if a new version can't take the old one's state, run the old one again"

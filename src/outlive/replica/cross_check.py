@@ -98,6 +98,17 @@ async def cross_check(
     return report
 
 
+async def check_successor(
+    stand_in: StandIn, start: Snapshot | None, end: Snapshot, log: Sequence[Delivered], errors: Mapping[Index, int]
+) -> DrillReport:
+    """Check that a version which takes over another's log answers it alike, and comes to that one's snapshot `end`."""
+    try:
+        unlike = await _Check(stand_in, start, end, log, living_outcomes(end, errors)).unlike_last_version()
+    except (OutliveError, OSError) as error:
+        return DrillReport("unclear", str(error))
+    return DrillReport("unlike_log" if unlike else "passed", unlike)
+
+
 class _Check(NamedTuple):
     """The replays of one stretch of the log. `living` has what the copies had answered, as far as that is known."""
 
@@ -162,6 +173,19 @@ class _Check(NamedTuple):
         if certain := [place for place in places if place.only_in or place.is_in_bytes or place.cause != CLOCK]:
             return summary(certain, lambda place: f"{place}{_IN_THE_SNAPSHOT[place.only_in]}")
         raise Misbehaviour(f"it differs in {places[0]}, but that may go by the clock")
+
+    async def unlike_last_version(self) -> str:
+        """Name an answer or a place that this version changes. Raises Misbehaviour if no replay can tell."""
+        stand_in, _, end, log, living = self
+        await asyncio.to_thread(stand_in.find_nothing)
+        replay, _ = await self._without_failures(())
+        if wrong := stand_in.misanswered(replay, living, log):
+            return str(wrong[min(wrong)])
+        if not stand_in.between(replay.state, end):
+            return ""
+        if changed := stand_in.between(end, (await stand_in.carry_on(end)).state):  # it may have mended the export
+            raise Misbehaviour(f"it gives the last snapshot back with a change in {changed.where}")
+        return await self.unlike_log()
 
     async def _without_failures(self, probes: Sequence[bytes]) -> Straight:
         """Return a replay in which nothing succeeds that had failed, even if no export shows its effect.
