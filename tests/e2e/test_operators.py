@@ -256,3 +256,16 @@ def test_no_version_with_other_rules_takes_over_the_log_before_a_snapshot(cluste
 
 def has_said(cluster: Cluster, words: str) -> bool:
     return words in cluster.log()
+
+
+def test_no_newcomer_runs_the_release_that_a_link_was_switched_to(clusters: Clusters, tmp_path: Path) -> None:
+    for release in ("1", "2"):
+        (tmp_path / release).mkdir()
+        shutil.copy(ITEMS[1], tmp_path / release)
+    (current := tmp_path / "current").symlink_to("1")
+    cluster = clusters.start((sys.executable, f"{current}/items.py", "items"), project=tmp_path / "1")
+    add = (sys.executable, "-m", "outlive", "members", "add", "--data-dir", str(cluster.data_dir))
+    current.unlink()
+    current.symlink_to("2")
+    assert "would run other code" in subprocess.run(add, capture_output=True, text=True, check=False).stderr
+    assert len(cluster.status().replicas) == 3

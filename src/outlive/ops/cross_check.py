@@ -89,13 +89,13 @@ def check_snapshots(
     return report
 
 
-def refuse_other_rules(
+def check_new_version(
     replicas: Sequence[Stopped], configs: Mapping[int, SidecarConfig], note: Callable[[str], None]
-) -> None:
+) -> str:
     """Raise IdentityRefused if a service with these `configs` executes the log otherwise than the snapshot's taker.
 
     The copies start from that snapshot, so only a new member would find out. By then the log has writes by both rules,
-    and neither version can execute it.
+    and neither version can execute it. Returns a warning if the check came to no result.
     """
     replica = newest_holders(replicas)[0]
     note("checking this version against the log")
@@ -106,8 +106,9 @@ def refuse_other_rules(
         report = DrillReport("unclear", str(error))
     if report.result == "unlike_log":
         raise IdentityRefused(f"this version executes the log otherwise: {report.why} - --keep-log", KEEP_LOG_HINT)
-    if report.result != "passed":
-        note(f"warning: {LOG_NOT_CHECKED % report.why}")
+    if warning := "" if report.result == "passed" else LOG_NOT_CHECKED % report.why:
+        note(f"warning: {warning}")
+    return warning
 
 
 def unchecked(report: DrillReport | None) -> str:

@@ -87,6 +87,13 @@ def sidecar_config(run: RunConfig, layout: Layout, app_port: int, gate: str, **i
     )
 
 
+def resolved_paths(run: RunConfig, project: Project) -> tuple[AppConfig, list[str]]:
+    """Return the settings that depend on where the user's links lead just now, for a replica that does not exist."""
+    nowhere = Path(os.devnull)
+    layout = Layout(nowhere, nowhere, project, nowhere)
+    return _app_config(run, layout, 0), layout.words([*run.snapshot.capture, *run.snapshot.restore])
+
+
 def _app_config(run: RunConfig, layout: Layout, port: int) -> AppConfig:
     copied = layout.project is not None and not layout.whole
     command = [*map(layout.project.program, run.command[:1]), *run.command[1:]] if layout.project else run.command

@@ -27,7 +27,7 @@ import msgspec
 
 from outlive.config import ConfigRefused, RunConfig, SidecarConfig, load_sidecar
 from outlive.errors import IdentityRefused, Misuse, OutliveError
-from outlive.ops.cross_check import check_snapshots, refuse_other_rules, unchecked
+from outlive.ops.cross_check import check_new_version, check_snapshots, unchecked
 from outlive.ops.rundir import ClusterInfo, RunDirectory, Trust
 from outlive.ops.version import (
     Version,
@@ -81,8 +81,6 @@ class Resumption:
         self.replays_other_version = False
         """This version has taken over the log of another, by `--keep-log`."""
         self._run, self._directory, self._note, self._trust = run, directory, note, trust
-        self._was_inconclusive = False
-        """The cross-check came to no whole result."""
         self._ignored = run.snapshot.ignore
         self._driver = "directory" if run.state == "directory" else run.snapshot.driver
 
@@ -124,10 +122,9 @@ class Resumption:
         newest = newest_snapshot(replicas)
         if newest is None or (taker := newest.manifest.version) == version.digest or self._driver == "none":
             return
-        if not (
-            self._was_inconclusive or cluster.snapshots_doubted or leaves_state_out(replicas, taker, self._ignored)
-        ):
-            refuse_other_rules(replicas, configs, self._note)
+        if not (cluster.snapshots_doubted or leaves_state_out(replicas, taker, self._ignored)):
+            warning = check_new_version(replicas, configs, self._note)
+            self.unchecked = self.unchecked or warning
 
     def _refuse_without_data(self, cluster: ClusterInfo) -> None:
         """A disk that is mounted later would bring the old code, snapshots and log along, and nothing would tell."""
@@ -169,7 +166,6 @@ class Resumption:
         replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
         report = check_snapshots(startable(replicas), last, self._run, self._note, drops_log=is_deploy)
         self.unchecked = unchecked(report)
-        self._was_inconclusive = bool(self.unchecked)
         if report is not None and report.result == "unlike_log" and self._trust != "snapshot":
             what = f"the last snapshot and the log differ in {report.why} - {self._directory.path}"
             raise IdentityRefused(what, UNLIKE_HINT)

@@ -106,6 +106,7 @@ class Supervisor:
         self._shared_port = ports.reserve(plan.front)
         self._front = plan.front
         self.configs = {f"r{c.replica}": c for c in sidecar_configs(run, plan, self._cluster, directory, self._project)}
+        self._paths = layout.resolved_paths(run, self._project)
         self.children = {name: self._child(name, config) for name, config in self.configs.items()}
         self.changes = Changes(self)
         self.info = RunInfo(
@@ -227,9 +228,12 @@ class Supervisor:
     # --- members that come and go (see `changes.Run`) -----------------------------------------------------------------
 
     def expect(self, number: int) -> SidecarConfig:
-        """Put a newcomer on record, and return its settings. Raises Misuse during a drain."""
+        """Put a newcomer on record, and return its settings. Raises Misuse."""
         if self._stop.is_set():
             raise Misuse("the run is stopping, so no replica was added", "add it once the cluster runs again")
+        if layout.resolved_paths(self._run, self._project) != self._paths:
+            what = "a path of the service leads elsewhere than at the start, so a new replica would run other code"
+            raise Misuse(what, "put the link or the editable package back as it was, or restart the run")
         peers = {key: address for config in self.configs.values() for key, address in config.peers.items()}
         self._directory.vacate(f"r{number}")
         each = ports.for_newcomer(self._run, number)

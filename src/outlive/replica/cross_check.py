@@ -181,11 +181,11 @@ class _Check(NamedTuple):
         replay, _ = await self._without_failures(())
         if wrong := stand_in.misanswered(replay, living, log):
             return str(wrong[min(wrong)])
-        if not stand_in.between(replay.state, end):
+        if not (place := stand_in.between(replay.state, end)):
             return ""
         if changed := stand_in.between(end, (await stand_in.carry_on(end)).state):  # it may have mended the export
             raise Misbehaviour(f"it gives the last snapshot back with a change in {changed.where}")
-        return await self.unlike_log()
+        return str(place)
 
     async def _without_failures(self, probes: Sequence[bytes]) -> Straight:
         """Return a replay in which nothing succeeds that had failed, even if no export shows its effect.
