@@ -101,7 +101,7 @@ def _last_first(directory: Path) -> list[Path]:
 
 
 def _is_directory(path: Path) -> bool:
-    return path.is_dir() and not path.is_symlink()
+    return not path.is_symlink() and path.is_dir()
 
 
 def empty_directory(path: Path) -> None:

@@ -525,6 +525,13 @@ def test_tables_in_an_order_that_only_the_service_knows_are_compared_by_cells(pa
     assert [*map(str, pair.of_directories())] == ["db, table unequal, row 2, column note"]
 
 
+def test_a_link_may_hold_a_text_that_is_too_long_for_a_name(pair: Pair) -> None:
+    for place in pair.places:
+        (place / "link").symlink_to("x" * 300)
+        (place / "pid").write_text(place.name)
+    assert [found.where for found in pair.of_directories()] == ["pid"]
+
+
 # --- ignored places --------------------------------------------------------------------------------------------------
 
 

@@ -175,3 +175,21 @@ async def test_no_start_on_purpose_waits_as_after_a_crash(drilled: Drilled) -> N
     await stand_in.carry_on(start)
     await stand_in.carry_on(start, drilled.log(), end, restarts=[START + 1])
     assert drilled.process.backoff_resets == len(drilled.process.lives) == 3
+
+
+async def test_a_stand_in_that_is_about_to_be_rebuilt_has_not_arrived(
+    drilled: Drilled, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its last command got a 503 that may come of loading. An export or a read would meet a service that is killed."""
+
+    async def load_in_the_first_life(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"4" and len(drilled.process.lives) == 1:
+            writer.write(http(b"", 503))
+        else:
+            await drilled.service.serve(request, writer)
+
+    monkeypatch.setattr(limits, "TICK_SECONDS", 0)  # so it is looked at between that answer and its rebuild
+    drilled.service.answer = load_in_the_first_life
+    start, end = drilled.snapshot(START, [1, 2, 3]), drilled.snapshot(START + 1, [1, 2, 3, 4])
+    stand_in = drilled.stand_in(drilled.work)
+    assert stand_in.between((await stand_in.carry_on(start, drilled.log(), end)).state, end) is None

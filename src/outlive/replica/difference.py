@@ -255,7 +255,7 @@ class _Text(bytes):
 
 def _is_database(path: Path) -> bool:
     """Say whether this is one that can be opened without harm to any file outside its directory."""
-    if not path.is_file():
+    if path.is_symlink() or not path.is_file():
         return False
     with path.open("rb") as file:
         if file.read(len(_SQLITE)) != _SQLITE:
@@ -439,7 +439,7 @@ def _exact(number: str) -> int | float | str:
 
 
 def _as_text(number: object) -> str:
-    """Return a number that a float can't stand for in a comparison, such as NaN. No text of the service equals it."""
+    """Return a number that a float can't stand for in a comparison, such as NaN. Its NUL tells it from usual text."""
     return f"\0number {number}"
 
 

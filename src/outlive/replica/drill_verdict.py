@@ -183,8 +183,8 @@ async def like_living(
         it got 503 there, and another 5xx here    the same
         it got 503 there, and no answer here      the stand-in does not get there, and the drill fails
 
-    A living copy is rebuilt in the same cases. Otherwise one locked file would stop all writes. A stand-in is no voter
-    and agrees on no answer, so its own `Majority` does none of this.
+    A living copy is rebuilt in the same cases. Otherwise one locked file would stop all writes. A stand-in is alone,
+    so its own `Majority` does not know what the living copies have answered.
     Raises Misbehaviour if there is no end of that.
     """
     left_out = failed_here = frozenset[Index]()

@@ -3,6 +3,12 @@
 That is what a copy does which comes back after a crash, so the same parts do it, over a log that ends. What follows
 from a replay is for `drill_verdict`, `cross_check` and `read_back` to say.
 
+It differs from a living copy in this:
+
+    it has no peers         it is held only to its own earlier answers. A 503 soon after its start still has it rebuilt
+    it waits at the end     and at each restart, as for a checkpoint (`_stop_at`)
+    it has far more time    `ops/stand_in.py` raises four `limits` for its whole process, and mostly turns fsync off
+
 It all belongs in a process of its own, beside which nobody waits.
 """
 
@@ -244,7 +250,6 @@ class StandIn:
             os.link(start.path, room / "start")
             store.adopt(Snapshot(room / "start", start.data))
         past = Past(facts.base, facts.membership, log)
-        # Calls get far more time than `call_seconds`: `ops/stand_in.py` raises the limit for this whole process.
         lane = Upstream(options.address, options.http, 1, depth=options.pipeline)
         pool = Upstream(options.address, options.http, 1)
         lane.watch(self._service)
@@ -296,7 +301,7 @@ class StandIn:
         loop = asyncio.get_running_loop()
         furthest, since = applier.applied, loop.time()
         service, restarts = self._service, self._service.restarts
-        while applier.applied < end:
+        while applier.applied < end or applier.majority.agreement.differs:  # one that differs is about to be rebuilt
             if service.why_not_up and service.restarts - restarts > STARTS_MAX:
                 raise Misbehaviour(f"a second copy of the service does not come up: {service.why_not_up}")
             if running.done():
