@@ -170,3 +170,10 @@ def test_damaged_settings_are_named_and_cost_no_state(left: Left) -> None:
     resumption.Resumption(run, left.directory, notes.append, None).prepare(left.cluster, VERSION, keep_log=False)
     assert notes == [resumption.UNKNOWN_VERSION % (home / "sidecar.toml", "r1")]
     assert (home / "place" / "state").exists()
+
+
+def test_a_kept_log_is_not_left_unchecked_in_silence_if_the_driver_is_forgotten(left: Left) -> None:
+    notes: list[str] = []
+    resumed = resumption.Resumption(RunConfig(), left.directory, notes.append, None)
+    resumed.check_kept_log(left.cluster, Version(["two"], {}), {})
+    assert ["this run has no drills" in note for note in notes] == [True]

@@ -27,7 +27,7 @@ import msgspec
 
 from outlive.config import ConfigRefused, RunConfig, SidecarConfig, load_sidecar
 from outlive.errors import IdentityRefused, Misuse, OutliveError
-from outlive.ops.cross_check import check_new_version, check_snapshots, unchecked
+from outlive.ops.cross_check import LOG_NOT_CHECKED, check_new_version, check_snapshots, unchecked
 from outlive.ops.rundir import ClusterInfo, RunDirectory, Trust
 from outlive.ops.version import (
     Version,
@@ -116,13 +116,15 @@ class Resumption:
 
         Not if the user has chosen by `--trust`, nor if the last version has failed: this one may mend that.
         """
-        if self._trust or self._run.state == "contract" or not self._run.snapshot.drill:
+        if self._trust or self._run.state == "contract":
             return
         replicas = [one for one in startable(self._directory.stopped(cluster)) if one.snapshot()]
         newest = newest_snapshot(replicas)
-        if newest is None or (taker := newest.manifest.version) == version.digest or self._driver == "none":
+        if newest is None or (taker := newest.manifest.version) == version.digest:
             return
-        if not (cluster.snapshots_doubted or leaves_state_out(replicas, taker, self._ignored)):
+        if self._driver == "none" or not self._run.snapshot.drill:
+            self._note(f"warning: {LOG_NOT_CHECKED % 'this run has no drills'}")
+        elif not (cluster.snapshots_doubted or leaves_state_out(replicas, taker, self._ignored)):
             warning = check_new_version(replicas, configs, self._note)
             self.unchecked = self.unchecked or warning
 
