@@ -236,8 +236,8 @@ def test_no_version_with_other_rules_takes_over_the_log_before_a_snapshot(cluste
     (project := tmp_path / "project").mkdir()
     app, source = project / "app.py", Path(ITEMS[1]).read_text()
     command, options = (sys.executable, app.name, "items"), (*DIRECTORY, "--keep-log")
-    for item in ("before", "after"):  # a deploy
-        app.write_text(f"{source}# {item}\n")
+    for release, item in ((1, "before"), (2, "after"), (2, "LAST")):
+        app.write_text(f"{source}# {release}\n")
         cluster = clusters.start(command, *DIRECTORY, project=project)
         assert post(cluster, item) == 201
         assert cluster.stop() == 0
@@ -250,7 +250,7 @@ def test_no_version_with_other_rules_takes_over_the_log_before_a_snapshot(cluste
         eventually(functools.partial(has_said, refused, said), 5, "it says where")
     app.write_text(f"{source}# only a comment\n")
     cluster = clusters.start(command, *options, project=project)
-    assert items(cluster) == ["before", "after"]
+    assert items(cluster) == ["before", "after", "LAST"]
     assert "could not be checked" not in cluster.log()
 
 

@@ -10,6 +10,8 @@ import pytest
 
 from outlive.config import RunConfig
 from outlive.ops import layout
+from outlive.ops.layout import resolved_paths
+from outlive.ops.project import Project
 
 
 @pytest.mark.parametrize("known_as", ["../volume", "data"])
@@ -31,3 +33,18 @@ def test_files_may_be_named_by_a_link_to_the_project(
     (tmp_path / "current").symlink_to("release")
     monkeypatch.chdir(tmp_path / "current")
     assert layout.files_directory(RunConfig(files=f"{tmp_path}/current{rest}")) == Path(f"{tmp_path}/release{rest}")
+
+
+@pytest.mark.parametrize(("variable", "counts"), [("PYTHONPATH", True), ("OLDPWD", False)])
+def test_a_switched_link_counts_where_the_service_may_follow_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, variable: str, counts: bool
+) -> None:
+    (root := tmp_path / "1").mkdir()
+    (current := tmp_path / "current").symlink_to("1")
+    monkeypatch.setenv("PWD", str(current))
+    monkeypatch.setenv(variable, str(current))
+    run, project = RunConfig(command=["python3", "app.py"]), Project(root, large=False)
+    before = resolved_paths(run, project)
+    current.unlink()
+    current.symlink_to("2")
+    assert (resolved_paths(run, project) != before) == counts

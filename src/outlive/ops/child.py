@@ -132,7 +132,8 @@ class Child:
     async def _run_once(self, pipe: int) -> int:
         try:
             if self._config.read_bytes() != self._settings:
-                os.write(pipe, os.fsencode(CHANGED_SETTINGS % self._config))
+                line = os.fsencode(CHANGED_SETTINGS % self._config)
+                await asyncio.to_thread(os.write, pipe, line)  # only this loop can empty a full pipe
                 return Misuse.exit_code
             # -P: a module of that name in the user's directory must not shadow one of ours.
             self._process = await asyncio.create_subprocess_exec(

@@ -39,9 +39,8 @@ CRASHED_HINT = "try again; to deploy without the check, set snapshot.drill = fal
 RUN_ONCE_HINT = "first run the last version here once; or, to deploy unchecked, set snapshot.drill = false for one run"
 KEEP_LOG_HINT = (
     "to keep the old writes as the last snapshot has them, add --trust snapshot; only if this version mends the"
-    " export, add --trust log, which executes them by its rules"
+    " export or the restore, add --trust log, which executes them by its rules"
 )
-LOG_NOT_CHECKED = "this version could not be checked against the log: %s - see that it stores old writes as before"
 
 
 class _NoSettings(Misuse):
@@ -95,7 +94,7 @@ def check_new_version(
     """Raise IdentityRefused if a service with these `configs` executes the log otherwise than the snapshot's taker.
 
     The copies start from that snapshot, so only a new member would find out. By then the log has writes by both rules,
-    and neither version can execute it. Returns a warning if the check came to no result.
+    and neither version can execute it. Returns why the check came to no result; nothing if it passed.
     """
     replica = newest_holders(replicas)[0]
     note("checking this version against the log")
@@ -106,9 +105,7 @@ def check_new_version(
         report = DrillReport("unclear", str(error))
     if report.result == "unlike_log":
         raise IdentityRefused(f"this version executes the log otherwise: {report.why} - --keep-log", KEEP_LOG_HINT)
-    if warning := "" if report.result == "passed" else LOG_NOT_CHECKED % report.why:
-        note(f"warning: {warning}")
-    return warning
+    return report.why
 
 
 def unchecked(report: DrillReport | None) -> str:

@@ -29,6 +29,8 @@ OWN_NAMES = re.compile(
 )
 """All that a run by requests puts into a replica's directory, and what a disk of its own has there."""
 FOREIGN_NAMED = 3
+LEFT_BY_THE_SHELL = ("OLDPWD", "_")
+"""Variables by which no service finds its code."""
 
 
 class Layout(NamedTuple):
@@ -87,11 +89,13 @@ def sidecar_config(run: RunConfig, layout: Layout, app_port: int, gate: str, **i
     )
 
 
-def resolved_paths(run: RunConfig, project: Project) -> tuple[AppConfig, list[str]]:
+def resolved_paths(run: RunConfig, project: Project) -> list[str]:
     """Return the settings that depend on where the user's links lead just now, for a replica that does not exist."""
     nowhere = Path(os.devnull)
     layout = Layout(nowhere, nowhere, project, nowhere)
-    return _app_config(run, layout, 0), layout.words([*run.snapshot.capture, *run.snapshot.restore])
+    app = _app_config(run, layout, 0)
+    variables = [f"{name}={value}" for name, value in sorted(app.env.items()) if name not in LEFT_BY_THE_SHELL]
+    return [*app.command, *variables, *layout.words([*run.snapshot.capture, *run.snapshot.restore])]
 
 
 def _app_config(run: RunConfig, layout: Layout, port: int) -> AppConfig:

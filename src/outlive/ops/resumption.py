@@ -27,7 +27,7 @@ import msgspec
 
 from outlive.config import ConfigRefused, RunConfig, SidecarConfig, load_sidecar
 from outlive.errors import IdentityRefused, Misuse, OutliveError
-from outlive.ops.cross_check import LOG_NOT_CHECKED, check_new_version, check_snapshots, unchecked
+from outlive.ops.cross_check import check_new_version, check_snapshots, unchecked
 from outlive.ops.rundir import ClusterInfo, RunDirectory, Trust
 from outlive.ops.version import (
     Version,
@@ -57,6 +57,7 @@ UNKNOWN_VERSION = (
     "warning: %s can't be read, so that copy's version is unknown - if its disk was away at the last deploy, run"
     " `outlive members replace %s`"
 )
+LOG_NOT_CHECKED = "this version could not be checked against the log: %s - see that it stores old writes as before"
 GONE_HINT = (
     "mount its disk; if that is lost, first run the last version, and `outlive members remove %s`; if most are lost,"
     " see docs/membership.md; --fresh drops all data"
@@ -83,11 +84,12 @@ class Resumption:
         self._run, self._directory, self._note, self._trust = run, directory, note, trust
         self._ignored = run.snapshot.ignore
         self._driver = "directory" if run.state == "directory" else run.snapshot.driver
+        self._has_drills = self._driver != "none" and run.snapshot.drill
 
     def prepare(self, cluster: ClusterInfo, version: Version, *, keep_log: bool) -> ClusterInfo:
         """Return the cluster, with any new doubt. Raises IdentityRefused, Misuse or StorageBroken."""
         is_other = cluster.versions[:1] != [version]
-        is_deploy, has_drills = is_other and not keep_log, self._driver != "none" and self._run.snapshot.drill
+        is_deploy = is_other and not keep_log
         self._directory.refuse_other_driver(cluster, self._driver, drops_log=is_deploy or self._trust == "snapshot")
         if not cluster.versions:
             return cluster
@@ -99,12 +101,12 @@ class Resumption:
         self._spare_outvoted(cluster, is_deploy=is_deploy)
         if self._trust == "log":
             self._trust_log(cluster, is_deploy=is_deploy)
-        result = self._check(cluster, is_deploy=is_deploy) if has_drills else ""
+        result = self._check(cluster, is_deploy=is_deploy) if self._has_drills else ""
         if result == "not_restored":
             cluster = msgspec.structs.replace(cluster, snapshots_doubted=True)
         if self._trust == "snapshot" and not is_deploy:
             self._trust_snapshot(cluster)
-        elif has_drills and not is_deploy:
+        elif self._has_drills and not is_deploy:
             if self._run.state != "contract":  # which goes on from its own state
                 self._follow_check(cluster, result, is_other=is_other)
                 self._warn_of_old_conversion(cluster, version)
@@ -122,11 +124,11 @@ class Resumption:
         newest = newest_snapshot(replicas)
         if newest is None or (taker := newest.manifest.version) == version.digest:
             return
-        if self._driver == "none" or not self._run.snapshot.drill:
-            self._note(f"warning: {LOG_NOT_CHECKED % 'this run has no drills'}")
-        elif not (cluster.snapshots_doubted or leaves_state_out(replicas, taker, self._ignored)):
-            warning = check_new_version(replicas, configs, self._note)
-            self.unchecked = self.unchecked or warning
+        if cluster.snapshots_doubted or leaves_state_out(replicas, taker, self._ignored):
+            return
+        if why := check_new_version(replicas, configs, self._note) if self._has_drills else "this run has no drills":
+            self._note(f"warning: {LOG_NOT_CHECKED % why}")
+            self.unchecked = self.unchecked or LOG_NOT_CHECKED % why
 
     def _refuse_without_data(self, cluster: ClusterInfo) -> None:
         """A disk that is mounted later would bring the old code, snapshots and log along, and nothing would tell."""

@@ -133,10 +133,11 @@ async def _cross_checked(
 ) -> DrillReport:
     """The log is read here and not by the run, since a damaged one may kill whoever reads it."""
     end = given[0]
+    is_successor = end.manifest.version != config.version
     try:
         if not end.index or replica.log_start() >= end.slot:
             return DrillReport("passed")  # no write is left to check it by, as after a deploy
-        start = _start_for(end, given, replica.log_start())
+        start = (_start_of_newcomer if is_successor else _start_for)(end, given, replica.log_start())
         log = replica.entries(start.slot if start else 0)
     except OutliveError as error:
         return DrillReport("unclear", error.what)
@@ -144,7 +145,7 @@ async def _cross_checked(
         return DrillReport("unclear", "the log here ends before it")
     ledger = replica.answers(config.ignored_fields)
     errors = ledger.server_errors(ledger.first, min(end.index, ledger.last)) if ledger else {}
-    if end.manifest.version != config.version:
+    if is_successor:
         return await check_successor(stand_in, start, end, log, errors)
     later = next((one for one in given if log[0].point <= one.slot and one.index < end.index), None)
     return await cross_check(stand_in, start, end, log, errors, later)
@@ -164,6 +165,13 @@ def _start_for(end: Snapshot, given: Sequence[Snapshot], log_start: Slot) -> Sna
     if own == earlier and not log_start and end.index <= CHECKED_COMMANDS:
         return None
     return next((one for one in reversed(own) if end.index - one.index <= CHECKED_COMMANDS), own[0])
+
+
+def _start_of_newcomer(end: Snapshot, given: Sequence[Snapshot], log_start: Slot) -> Snapshot | None:
+    """As `_start_for`, but the start of the log if that is within CHECKED_COMMANDS, whichever version ran there."""
+    first = next((one for one in given if log_start and one.slot == log_start), None)
+    is_near = end.index - (first.index if first else 0) <= CHECKED_COMMANDS
+    return first if is_near and (first or not log_start) else _start_for(end, given, log_start)
 
 
 def homes(work: Path, addresses: Iterable[str]) -> re.Pattern[bytes]:

@@ -142,7 +142,7 @@ class Supervisor:
         keep_log |= bool(run.files)  # by files, nothing that was answered is executed again
         if not run.files:
             cluster = self._resumption.prepare(cluster, version, keep_log=keep_log)
-        if self._resumption.replays_other_version:
+        if keep_log and not run.files:  # also if it is on record: its service may not have come up the first time
             self._resumption.check_kept_log(cluster, version, self._draft_configs(cluster, version, draft, plan))
         cluster = directory.admit(cluster, version, keep_log=keep_log, ignored=ignored, contract=contract)
         if cluster.left_at is not None:
