@@ -149,3 +149,15 @@ async def test_a_service_that_still_loads_is_waited_for(pages: Pages, tmp_path: 
     asyncio.get_running_loop().call_later(0.3, setattr, pages, "page", pages.page)
     pages.page = http(b"loading", 503)
     assert await asyncio.to_thread(samples.differing, snapshot) is None
+
+
+async def test_an_answer_that_breaks_off_is_no_wrong_one(pages: Pages, tmp_path: Path) -> None:
+    async def break_off(request: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(pages.page[:-3])
+        writer.close()
+
+    samples, snapshot = Samples(pages.address), made(SnapshotStore(tmp_path, CLUSTER), 1)
+    samples.note(get("/all"))
+    snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=await asyncio.to_thread(samples.take, 1))
+    pages.answer = break_off
+    assert str(await asyncio.to_thread(samples.differing, snapshot)) == f"GET /all, {NO_ANSWER}"

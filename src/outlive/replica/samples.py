@@ -161,6 +161,8 @@ class Samples:
                         body += piece
                         if time.monotonic() > until:
                             raise TimeoutError
+                    if response.length and len(body) < limits.RESPONSE_BODY_BYTES_MAX:
+                        raise http.client.IncompleteRead(b"")  # which `read1` does not; the service may be killed
         except (OSError, http.client.HTTPException):
             return 0, b""
         return response.status, _digest(bytes(body), response.headers.get_content_type())
