@@ -288,3 +288,8 @@ def test_a_warning_from_before_the_start_is_not_repeated() -> None:
         display.note("warning: it was not checked")
         display.update([READY | {"unchecked": "it was not checked"}])
     assert out.getvalue().count("it was not checked") == 1
+
+
+def test_a_failure_that_a_replay_has_left_out_is_named() -> None:
+    (line,) = view.doubts([READY | {"left_out": 0}, READY | {"name": "r2", "left_out": 7}])
+    assert line.startswith("a replay at r2 left out command 7")

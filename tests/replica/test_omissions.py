@@ -78,3 +78,9 @@ def test_the_first_failures_have_a_replay_each_and_the_rest_share_one() -> None:
     counts = [len(replay(omissions, failed)) for _ in range(ONE_BY_ONE_MAX + 1)]
     assert counts == [*range(1, ONE_BY_ONE_MAX + 1), len(failed)]
     assert replay(omissions, {101: (500, 200), 102: (500, 200)}) == [101], "a snapshot begins the count anew"
+
+
+def test_only_a_503_is_left_out_without_a_risk() -> None:
+    omissions = Omissions()
+    assert (replay(omissions, {1: (503, 200)}), omissions.first_risky) == ([1], 0)
+    assert (replay(omissions, {2: (500, 200)}), omissions.first_risky) == ([2], 2)

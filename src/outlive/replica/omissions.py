@@ -65,6 +65,8 @@ class Omissions:
     def __init__(self) -> None:
         self.chosen_by_drill: frozenset[Index] = frozenset()
         """Only in a stand-in, which has no agreed answers to go by: the drill decides for it."""
+        self.first_risky: Index = 0
+        """The first one that was left out and may have changed something before it failed; 0 if there is none."""
         self._found: dict[Index, Finding] = {}
         self._found_before: set[Index] = set()
         """Findings that may have been accidents, and were given one more replay."""
@@ -121,6 +123,8 @@ class Omissions:
             else:
                 self.leave_out(index, statuses[index])
                 log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
+                if statuses[index] != 503:
+                    self.first_risky = self.first_risky or index
 
     def leave_out(self, index: Index, status: int) -> None:
         """Have replays pass over a command whose agreed answer has this status."""
