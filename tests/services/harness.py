@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from tests.e2e.harness import (
     LOST,
@@ -168,23 +168,48 @@ class Load:
         return gaps
 
 
-def rebuild(cluster: Cluster) -> float:
-    """Kill the services of all replicas at one moment; return the seconds until most listen, once all are ready."""
+class Comeback(NamedTuple):
+    """When a replica started a new service, when that listened, and how far it was at each look since."""
+
+    started: float
+    listening: float
+    applied: dict[float, int]
+
+    def reached(self, index: int) -> float:
+        return min(at for at, applied in self.applied.items() if applied >= index)
+
+
+def comeback(replica: Replica) -> Comeback:
+    """Watch a replica until it has started a new service, and its replay to that one has ended."""
+    with Client(replica.admin_url) as admin:
+        applied: dict[float, int] = {}
+
+        def look() -> dict[str, Any]:
+            status: dict[str, Any] = json.loads(admin.ask("GET", "/status").body)
+            applied[time.monotonic()] = status["applied"]
+            return status
+
+        started = when(lambda: look()["app_pid"] not in (None, replica.app_pid), "a service is started")
+        listening = when(lambda: listens(replica.app_url), "it listens")
+        applied.clear()
+        when(lambda: look()["state"] != "down", "the replay begins")
+        when(lambda: look()["state"] != "replaying", "the replay ends")
+    return Comeback(started, listening, applied)
+
+
+def rebuild(cluster: Cluster) -> None:
+    """Kill the services of all replicas at one moment; return once all are ready again."""
     replicas = cluster.status().replicas
-    killed_at = time.monotonic()
     for replica in replicas:
         kill(replica.app_pid)
     with ThreadPoolExecutor() as pool:
-        listening = sorted(pool.map(listens_again, replicas))
+        list(pool.map(comeback, replicas))
     for replica in replicas:
         eventually(lambda: is_ready(replica), REBUILD_SECONDS_MAX, "the replica is ready")  # noqa: B023
-    return listening[len(listening) // 2] - killed_at
 
 
-def listens_again(replica: Replica) -> float:
-    """Return when another service listens in the place of the one that was killed."""
-    eventually(lambda: not listens(replica.app_url), REBUILD_SECONDS_MAX, "the service is gone")
-    eventually(lambda: listens(replica.app_url), REBUILD_SECONDS_MAX, "a service listens")
+def when(holds: Callable[[], bool], what: str) -> float:
+    eventually(holds, REBUILD_SECONDS_MAX, what, pause_seconds=0.1)
     return time.monotonic()
 
 

@@ -10,38 +10,46 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from tests.e2e.harness import Client, Cluster, PersistentClient, eventually
 from tests.e2e.test_deadletters import deadletter, letters
-from tests.services.harness import WRITES_PER_SECOND, Gap, Load, Services, node_modules, rebuild, states
+from tests.services.harness import WRITES_PER_SECOND, Gap, Load, Services, comeback, node_modules, rebuild, states
 
 from outlive.replica.fatal_reads import HELD_BACK
 
 CALL_SECONDS = 5.0
 """What one call may take, by default."""
 EXTRA_SECONDS_MAX = 2.0
-"""Beyond what the death of all services costs anyway: to find out, to agree, and to go on."""
+"""Beyond the start of the service and the replay: to find out, to agree, and to go on."""
 
 
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize(
-    ("path", "call_seconds"), [("/audits", 0.0), ("/interest?seconds=40", CALL_SECONDS)], ids=["kills", "hangs"]
+    ("path", "call_seconds", "copies_needed"),
+    [("/audits", 0.0, 3), ("/interest?seconds=40", CALL_SECONDS, 2)],
+    ids=["kills", "hangs"],
 )
 def test_it_costs_the_others_one_gap(
-    services: Services, capsys: pytest.CaptureFixture[str], path: str, call_seconds: float
+    services: Services, capsys: pytest.CaptureFixture[str], path: str, call_seconds: float, copies_needed: int
 ) -> None:
+    """Writes go on with two copies. A request that kills needs the third too, which tries it alone and dies again."""
     bank = services.uvicorn("bank", "--snapshot", "http", "--snapshot-entries", "1000")
     with Load(bank.urls(), "/deposits", lambda name: {"account": name, "amount": 1}) as load:
         load.go_on(3 * WRITES_PER_SECOND)
         before = len(load.gaps())
-        assert_set_aside(bank, path)
-        load.go_on(3 * WRITES_PER_SECOND)
+        with ThreadPoolExecutor() as pool:
+            comebacks = pool.map(comeback, bank.status().replicas)
+            assert_set_aside(bank, path)
+            load.go_on(3 * WRITES_PER_SECOND)
         gaps = load.gaps()[before:]
-        start_seconds = rebuild(bank)
+        rebuild(bank)
         load.go_on(WRITES_PER_SECOND)
-        usual_seconds = longest(load.gaps()[before + len(gaps) :])
-    extra_seconds = longest(gaps) - usual_seconds - call_seconds
+    # Start and replay are those within this gap: two rebuilds differ by seconds, and replay different stretches.
+    last = letters(bank)[0]["index"] - 1
+    awaited = sorted(comebacks, key=lambda one: one.reached(last))[copies_needed - 1]
+    start_seconds, replay_seconds = awaited.listening - awaited.started, awaited.reached(last) - awaited.listening
+    extra_seconds = longest(gaps) - start_seconds - replay_seconds - call_seconds
     with capsys.disabled():
         print(
             f"\n{path}: {len(gaps)} gap, {longest(gaps):.1f} s = start {start_seconds:.1f}"
-            f" + replay {usual_seconds - start_seconds:.1f} + call {call_seconds:.1f} + rest {extra_seconds:.1f}"
+            f" + replay {replay_seconds:.1f} + call {call_seconds:.1f} + rest {extra_seconds:.1f}"
         )
     assert len(gaps) <= 1
     assert extra_seconds <= EXTRA_SECONDS_MAX
