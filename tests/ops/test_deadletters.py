@@ -21,7 +21,7 @@ from outlive.protocols.requests import Request as Parsed
 from outlive.protocols.requests import RequestParser
 from outlive.replica.agreement import Agreement
 from outlive.replica.drill_verdict import INCOMPLETE
-from outlive.replica.letters import AFTER_A_RESTORE, Letter
+from outlive.replica.letters import AFTER_A_RESTORE, AFTER_AN_OMISSION, Letter
 from outlive.replica.majority import MajorityOptions, Trouble
 from outlive.replica.notes import Note, Resume, SetAside, Unrepeatable, note_command, note_of
 from outlive.replica.options import CopyOptions
@@ -422,6 +422,18 @@ async def test_snapshots_stay_suspected_when_the_copy_that_said_so_tells_of_more
     assert desk.letters.summary()["snapshots_suspected"]
     status, refusal = await desk.ask(f"POST /deadletters/{first}/drop")
     assert (status, "may lack state" in refusal["title"], desk.notes(Resume)) == (409, True, 0)
+
+
+async def test_a_drop_takes_force_if_a_replay_has_left_out_a_failed_request(desk: Desk) -> None:
+    """That may have used up an id. Without it, a later DELETE hits another item."""
+    executed = (await desk.submit(HARMLESS)).index
+    desk.copy.majority.rulings.tell(Unrepeatable(ME, executed, HARMLESS.head, f"the body{AFTER_AN_OMISSION}"))
+    await until(lambda: desk.letters.summary()["dead_letters"])
+    assert b"even an id counter" in (await desk.submit(HARMLESS)).outcome.body
+    status, refusal = await desk.ask(f"POST /deadletters/{executed}/drop")
+    assert (status, refusal["code"], desk.notes(Resume)) == (409, "would_lose", 0)
+    assert (await desk.ask(f"POST /deadletters/{executed}/drop?force=true"))[0] == 200
+    assert not desk.copy.majority.rulings.halts.omission_suspected
 
 
 async def test_a_drop_is_refused_if_writes_stop_because_of_its_letter_meanwhile(

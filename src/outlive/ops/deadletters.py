@@ -13,8 +13,9 @@ What a drop does depends on the letter:
     ends later                  SetAside    the same                    not forced: it undoes what was answered
     set aside                   Resume      this copy has forgotten it
     one copy `alone` failed     Resume      the same                    writes are refused because of it by now
-    the copies differ           Resume      the log ends the halt       most copies lack a write, or the snapshots
-                                                                        may lack state; unless forced
+    the copies differ           Resume      the log ends the halt       most copies lack a write, the snapshots may
+                                                                        lack state, or a replay left out a failed
+                                                                        request; unless forced
 
 A SetAside that was sent takes effect even if the command is answered meanwhile; the operator is told that it may.
 A lacking write or a changed letter is found in the log (`Rulings.ignores`), since a copy may fail just before the note.
@@ -41,7 +42,7 @@ from outlive.ops.members import JSON
 from outlive.protocols.problems import problem
 from outlive.protocols.requests import Request
 from outlive.replica.halts import Ruling
-from outlive.replica.letters import LACKS_STATE_HINT, Letter, is_halt, letter
+from outlive.replica.letters import LACKS_STATE_HINT, OMISSION_HINT, Letter, is_halt, letter
 from outlive.replica.notes import Note, Resume, SetAside
 from outlive.replica.wiring import Copy
 from outlive.types import Call, Index, Outcome, Reply
@@ -239,6 +240,8 @@ class DeadLetters:
         index = kept.index
         if kept.halts and self._rulings.halts.snapshots_suspected and not force:
             return _WOULD_RESTORE
+        if kept.halts and self._rulings.halts.omission_suspected and not force:
+            return _WOULD_OMIT
         if index != self._awaits_operator:
             return await self._forget(kept, force=force)
         if self._rulings.fatal is not None and not force:
@@ -324,6 +327,12 @@ _WOULD_RESTORE = problem(
     "would_lose",
     "A drop rebuilds all copies from a snapshot, and that may lack state",
     f"{LACKS_STATE_HINT}; once that is mended or ruled out, drop it with --force (?force=true)",
+)
+_WOULD_OMIT = problem(
+    409,
+    "would_lose",
+    "A drop rebuilds all copies without a request that had failed, and later writes may rest on that",
+    f"{OMISSION_HINT}; then drop it with --force (?force=true)",
 )
 _WOULD_UNDO = problem(
     409,

@@ -166,10 +166,10 @@ class Drill:
     def _due(self) -> bool:
         last = max(self._store.proven_slot, self._tried)
         self._taken = [slot for slot in self._taken if slot > last]
-        overdue = len(self._taken) - (limits.DRILL_CHECKPOINTS if last else 1)
-        if overdue < 0 or self._taken[-1] <= self._put_off:
+        late_by = len(self._taken) - (limits.DRILL_CHECKPOINTS if last else 1)
+        if late_by < 0 or self._taken[-1] <= self._put_off:
             return False
-        return self._is_our_turn(overdue // limits.DRILL_CHECKPOINTS)
+        return self._is_our_turn(late_by // limits.DRILL_CHECKPOINTS)
 
     def _is_our_turn(self, missed: int) -> bool:
         """Say whether it falls to this replica; to the leader only if it is alone.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from outlive.replica.letters import Letter, blames_snapshot
+from outlive.replica.letters import AFTER_AN_OMISSION, Letter, blames_snapshot
 from outlive.replica.notes import FOR_EVER, Cause
 from outlive.types import Index
 
@@ -45,6 +45,8 @@ class Halts:
         self._all: list[_Halt] = []
         self._put_down_to_snapshots: set[Index] = set()
         """The commands for which some copy has blamed the snapshot. A ruling keeps only the first copy's words."""
+        self._after_omissions: set[Index] = set()
+        """Those before which some copy had left out a failed request."""
         for each in letters:
             if each.halts:
                 self.begin(each.index, Ruling(each.index, each.cause, each.differing, each.since))
@@ -66,6 +68,11 @@ class Halts:
     def snapshots_suspected(self) -> bool:
         """Whether writes are refused for a reason that points at state which snapshots lack."""
         return any(map(self.is_in_force, self._put_down_to_snapshots))
+
+    @property
+    def omission_suspected(self) -> bool:
+        """Whether writes are refused for a difference that may come of a request which replays leave out."""
+        return any(map(self.is_in_force, self._after_omissions))
 
     def of(self, index: Index) -> Ruling | None:
         """Return because of what the command at `index` is refused, None if it is not."""
@@ -92,6 +99,8 @@ class Halts:
         """
         if blames_snapshot(ruling.differing):
             self._put_down_to_snapshots.add(ruling.blamed)
+        if AFTER_AN_OMISSION in ruling.differing:
+            self._after_omissions.add(ruling.blamed)
         if not self.is_in_force(ruling.blamed):
             self._all.append(_Halt(first, FOR_EVER, ruling))
         for place, halt in enumerate(self._all):

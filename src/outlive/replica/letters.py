@@ -13,10 +13,16 @@ from outlive.protocols.problems import problem
 from outlive.replica.notes import Cause
 from outlive.types import Command, Index, Outcome
 
-# Logs hold these two phrases, and `blames_snapshot` looks for them. Reworded, they would miss the halts of older logs.
+# Logs hold these three phrases, and `Halts` looks for them. Reworded, they would miss the halts of older logs.
+AFTER_AN_OMISSION = ", after a failed request was left out"
+"""Part of `differing` if the replay had passed over a request that may have changed something (`omissions`)."""
 MISSING_STATE = "state that the snapshot leaves out"
 AFTER_A_RESTORE = ", alike after each start from a snapshot"
 """Ends `differing` if a restored copy gave one wrong answer each time. Chance would not do that; missing state does."""
+OMISSION_HINT = (
+    "if the request that failed had changed anything, even an id counter, only copies that were not rebuilt since hold"
+    " what clients were told; save their data before you stop them"
+)
 LACKS_STATE_PAGE = "'If an export forgets state' in docs/snapshots.md"
 LACKS_STATE_HINT = (
     "a likely cause is a snapshot that leaves state out, such as a next id; copies that were never restored may"
@@ -104,6 +110,8 @@ def blames_snapshot(why: str) -> bool:
 def _way_out(halt: Letter) -> str:
     if blames_snapshot(halt.differing):
         return f"{LACKS_STATE_HINT}; then comes `outlive deadletter drop {halt.index}`"
+    if AFTER_AN_OMISSION in halt.differing:
+        return f"{OMISSION_HINT}; then comes `outlive deadletter drop {halt.index}`"
     likely = _LIKELY.get(halt.differing.split(",")[0].lower(), "clocks, random numbers or ids made by each copy")
     if halt.differing.startswith("status "):  # "status 200, not 401": a copy differs from what was agreed
         likely = "changed code, state that a snapshot lacks, a clock, or a fault (see the logs)"

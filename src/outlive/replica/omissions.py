@@ -67,6 +67,7 @@ class Omissions:
         """Only in a stand-in, which has no agreed answers to go by: the drill decides for it."""
         self.first_risky: Index = 0
         """The first one that was left out and may have changed something before it failed; 0 if there is none."""
+        self._start: Index = 0
         self._found: dict[Index, Finding] = {}
         self._found_before: set[Index] = set()
         """Findings that may have been accidents, and were given one more replay."""
@@ -113,9 +114,13 @@ class Omissions:
         """Say whether the present replay has a finding at this command, so that a later one may leave it out."""
         return index in self._found
 
+    def may_explain(self, index: Index) -> bool:
+        """Say whether this replay leaves out a command before `index` that may have changed something."""
+        return any(self._start < at < index and status != 503 for at, status in self._left_out.items())
+
     def restart(self, start: Index) -> None:
         """Decide on the findings of the last replay. The next one begins after the command at `start`."""
-        found, self._found = self._found, {}
+        found, self._found, self._start = self._found, {}, start
         statuses = {index: finding.agreed_status for index, finding in found.items()}
         for index in sorted(choose(statuses, (status for at, status in self._left_out.items() if at > start))):
             if found[index].may_be_accident and index not in self._found_before:

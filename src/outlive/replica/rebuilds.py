@@ -15,7 +15,7 @@ import structlog
 
 from outlive import limits
 from outlive.replica.answers import listed
-from outlive.replica.letters import AFTER_A_RESTORE
+from outlive.replica.letters import AFTER_A_RESTORE, AFTER_AN_OMISSION
 from outlive.replica.majority import Majority, Trouble
 from outlive.types import Index
 
@@ -88,6 +88,8 @@ class Rebuilds:
         moving = _moving_part(self._last, trouble)
         differing = moving or trouble.why
         by_chance = moving and trouble.at != self._repeated_at
+        if self._majority.agreement.omissions.may_explain(trouble.at):
+            differing += AFTER_AN_OMISSION
         # A drop that undoes a write takes force anyway.
         if self._repeated_at and not by_chance and not trouble.undone and self.was_restored():
             differing += AFTER_A_RESTORE
