@@ -2,12 +2,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
+from pathlib import Path
 from typing import Any
 
 import pytest
 import uvloop
+from tests.replica.drilled import Drilled
 from tests.replica.parts import TinyService
 
+from outlive import limits
 from outlive.protocols.fields import HttpLimits
 from outlive.replica import majority
 from outlive.replica.rulings import Rulings
@@ -73,3 +76,11 @@ async def connect() -> AsyncIterator[Callable[..., Upstream]]:
     yield connect
     for one in opened:
         await one.close()
+
+
+@pytest.fixture
+def drilled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Drilled:
+    """A service and a log for stand-ins, which hardly pause."""
+    for name in ("SWEEP_SECONDS", "TICK_SECONDS", "BACKOFF_SECONDS_MIN", "CLOCK_STEP_SECONDS"):
+        monkeypatch.setattr(limits, name, 0.005)
+    return Drilled(tmp_path)

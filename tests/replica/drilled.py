@@ -24,6 +24,7 @@ from outlive.storage.snapshots import Snapshot, SnapshotStore
 
 START, END = 3, 70
 """Slots of one command each; more than are handed out at a time."""
+ALL = list(range(1, END + 1))
 
 
 class Notes(TinyService):

@@ -6,11 +6,10 @@ import asyncio
 import random
 import time
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.replica.drilled import END, START, Drilled
+from tests.replica.drilled import ALL, END, START, Drilled
 from tests.replica.parts import Request, command, http
 
 from outlive import limits
@@ -21,20 +20,6 @@ from outlive.replica.drill_verdict import INCOMPLETE, INDEX_NOT_STORED, RESTARTE
 from outlive.replica.samples import ANSWER, NO_ANSWER, Samples
 from outlive.replica.sessions import SessionTable
 from outlive.types import Outcome
-
-
-@pytest.fixture(autouse=True)
-def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("SWEEP_SECONDS", "TICK_SECONDS", "BACKOFF_SECONDS_MIN", "CLOCK_STEP_SECONDS"):
-        monkeypatch.setattr(limits, name, 0.005)
-
-
-ALL = list(range(1, END + 1))
-
-
-@pytest.fixture
-def drilled(tmp_path: Path) -> Drilled:
-    return Drilled(tmp_path)
 
 
 async def test_an_honest_service_passes_after_two_starts(drilled: Drilled) -> None:

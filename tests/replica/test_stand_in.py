@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from pathlib import Path
 
 import pytest
-from tests.replica.drilled import END, START, Drilled, Notes
+from tests.replica.drilled import ALL, END, START, Drilled, Notes
 from tests.replica.parts import Request, batch_of, command, hang, http
 
 from outlive import limits
@@ -18,20 +17,6 @@ from outlive.replica.notes import SetAside, note_command
 from outlive.replica.service import Prepare
 from outlive.replica.sessions import SessionTable
 from outlive.types import Outcome
-
-
-@pytest.fixture(autouse=True)
-def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("SWEEP_SECONDS", "TICK_SECONDS", "BACKOFF_SECONDS_MIN"):
-        monkeypatch.setattr(limits, name, 0.005)
-
-
-ALL = list(range(1, END + 1))
-
-
-@pytest.fixture
-def drilled(tmp_path: Path) -> Drilled:
-    return Drilled(tmp_path)
 
 
 async def test_nothing_is_executed_between_two_snapshots_of_one_index(drilled: Drilled) -> None:

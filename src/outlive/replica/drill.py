@@ -100,7 +100,7 @@ class Drill:
     ) -> None:
         self.on_parted: Callable[[Parted], None] = lambda parted: None
         self.review: Callable[[DrillReport, Snapshot], DrillReport] = lambda report, end: report
-        """Has the last word on a report."""
+        """Fails a report that has passed, if a restore of this version is known to lose state (`ReadBack`)."""
         self._server_errors = server_errors
         """Returns which commands have failed at most copies. A snapshot forgets that soon, if answers are large."""
         self._statistics = DrillStatistics("none", "", 0, 0)
