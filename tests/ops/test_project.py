@@ -442,3 +442,12 @@ def test_a_program_of_the_project_may_be_linked_onto_the_path(project: Path, mon
     monkeypatch.setenv("PATH", f"{project.parent}:{project}", prepend=":")
     programs = map(Project(project, large=False).program, ("shop", "app.py", "sh"))
     assert [moved(program, project, "/place") for program in programs] == ["/place/app.py", "app.py", "sh"]
+
+
+@pytest.mark.parametrize("name", ["shop data", "shop~old"])
+def test_a_neighbour_whose_name_starts_like_the_projects_stays_outside(tmp_path: Path, name: str) -> None:
+    root, beside = tmp_path / "shop", tmp_path / name
+    for directory in (root, beside):
+        directory.mkdir()
+    assert moved(f"--seed={beside}/seed", root, "/place") == f"--seed={beside}/seed"
+    assert moved(f"cp -r {root} data", root, "/place") == "cp -r /place data"

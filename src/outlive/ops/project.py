@@ -348,7 +348,13 @@ def moved(text: str, root: Path, place: str) -> str:
     text = ABSOLUTE.sub(lambda path: _without_link(path[0], root), text)
     text = ODD_ABSOLUTE.sub(lambda path: _without_odd_link(path[0], root), text)
     named = rf"({EXPANDED})?(?<![\w.-])(?<!:/){re.escape(str(root))}(?![\w.@+-])"
-    return re.sub(named, lambda path: path[0] if path[1] else place, text)
+    return re.sub(named, lambda path: path[0] if path[1] or _is_beside(path) else place, text)
+
+
+def _is_beside(root: re.Match[str]) -> bool:
+    """Say whether the project's path only starts that of a neighbour, as in `/srv/shop data`. Not among other words."""
+    before, more = root.string[: root.start()], root.string[root.end() :].partition("/")[0]
+    return bool(more) and not re.search(r"\s", before) and os.path.lexists(root[0] + more)
 
 
 def _made_whole(path: re.Match[str], root: Path) -> str:
