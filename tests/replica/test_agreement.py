@@ -396,7 +396,7 @@ def test_a_failure_of_this_copy_alone_has_no_refusal_of_the_majority_left_out(cr
     for copy in (one, two, three_):
         copy.give(refused)
     crowd.pass_time()
-    assert (one.agreement.agreed, one.agreement.left_out(1)) == (1, b"")
+    assert (one.agreement.agreed, one.agreement.failure_if_left_out(1)) == (1, b"")
 
 
 def test_a_failure_does_not_count_before_the_disk_has_it(crowd: Crowd, monkeypatch: pytest.MonkeyPatch) -> None:

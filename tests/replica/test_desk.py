@@ -555,7 +555,7 @@ async def test_a_refusal_that_is_left_out_has_the_digest_of_one_that_is_executed
 ) -> None:
     """An excused digest tells nothing of the request. A retrial hashes the bytes, and equal copies would differ."""
     refused, taken = copy.majority.digest_of(Outcome(404, b"", b"")), list[bytes]()
-    monkeypatch.setattr(copy.majority.agreement, "left_out", lambda index: refused)
+    monkeypatch.setattr(copy.majority.agreement, "failure_if_left_out", lambda index: refused)
     monkeypatch.setattr(copy.majority.agreement, "record", lambda index, digest, more: taken.append(digest))
     copy.ordering.deliver(batch_of(msgspec.structs.replace(command(1), request_id=OTHER)))
     assert taken == [to_request(OTHER, refused)]

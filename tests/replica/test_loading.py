@@ -43,7 +43,7 @@ async def test_a_command_that_is_left_out_does_not_show_that_the_service_has_loa
     view = three.views[ONE]
     await until(lambda: three.troubles[ONE])
     view.restart(0, 0, three.orderings[ONE].membership, SessionTable())
-    view.record(1, command(1), failed, view.agreement.left_out(1), more=False)
+    view.record(1, command(1), failed, view.agreement.failure_if_left_out(1), more=False)
     view.record(2, command(2), LOADING, digest_of(LOADING), more=False)
     assert three.troubles[ONE][-1].why == "503 soon after the start"
 

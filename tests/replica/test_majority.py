@@ -142,7 +142,7 @@ async def test_what_failed_at_most_copies_for_a_moment_is_not_made_good(tmp_path
     (trouble,) = three.troubles[THREE]
     assert (trouble.at, trouble.why) == (2, "status 200, not 500")
     three.views[THREE].agreement.restart(0)
-    left_out = [index for index in range(1, 7) if three.views[THREE].agreement.left_out(index)]
+    left_out = [index for index in range(1, 7) if three.views[THREE].agreement.failure_if_left_out(index)]
     assert left_out == [2, 5]
 
 
@@ -154,7 +154,7 @@ async def test_a_refusal_that_this_copy_alone_can_not_repeat_is_no_failure_of_th
     three.answer(THREE, 1)
     await until(lambda: three.troubles[THREE])
     three.views[THREE].agreement.restart(0)
-    assert not three.views[THREE].agreement.left_out(1)
+    assert not three.views[THREE].agreement.failure_if_left_out(1)
 
 
 async def test_what_most_copies_can_not_repeat_they_are_not_held_to(tmp_path: Path) -> None:
@@ -260,7 +260,7 @@ async def test_a_command_is_not_left_out_because_it_failed_in_another_way_here(t
         three.answer(me, 1, status=status)
     await until(lambda: three.troubles[THREE])
     three.views[THREE].agreement.restart(0)
-    assert not three.views[THREE].agreement.left_out(1)
+    assert not three.views[THREE].agreement.failure_if_left_out(1)
 
 
 async def test_the_answer_of_a_contract_service_survives_a_kill_right_after_it(tmp_path: Path) -> None:
@@ -479,3 +479,12 @@ async def test_a_ruling_that_was_lost_with_the_peers_is_replaced(tmp_path: Path,
     await asyncio.sleep(0)
     assert (view.rulings.of(1) is not None) == (replicas == 1)
     assert view.agreement.has_answer(2), "it was agreed without the first"
+
+
+async def test_a_later_sidecar_still_tells_that_its_snapshot_lacks_a_failed_request(tmp_path: Path) -> None:
+    three = Three(tmp_path, 5)
+    three.views[THREE].agreement.omissions.note_answer(2, answer(200), answer(500), excused=False)
+    rebuild(three, THREE)
+    assert three.start(THREE, 4, first_life=False).first_left_out == 2
+    (tmp_path / "r3" / "left-out").unlink()
+    assert three.start(THREE, 4, first_life=False).first_left_out == 0

@@ -80,7 +80,7 @@ def test_the_first_failures_have_a_replay_each_and_the_rest_share_one() -> None:
     assert replay(omissions, {101: (500, 200), 102: (500, 200)}) == [101], "a snapshot begins the count anew"
 
 
-def test_only_a_503_is_left_out_without_a_risk() -> None:
+@pytest.mark.parametrize("status", [500, 503])
+def test_what_is_left_out_is_named_whatever_its_status(status: int) -> None:
     omissions = Omissions()
-    assert (replay(omissions, {1: (503, 200)}), omissions.first_risky) == ([1], 0)
-    assert (replay(omissions, {2: (500, 200)}), omissions.first_risky) == ([2], 2)
+    assert (replay(omissions, {2: (status, 200)}), omissions.first) == ([2], 2)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from tests.replica.parts import command
-from tests.replica.three import THREE, Three
+from tests.replica.three import THREE, Three, answer
 
 from outlive import limits
 from outlive.replica.letters import AFTER_A_RESTORE, AFTER_AN_OMISSION
@@ -148,13 +148,13 @@ async def test_a_503_is_believed_after_the_longest_pause_but_not_at_later_starts
 
 
 @pytest.mark.parametrize(
-    ("left_out", "status", "named"), [(3, 500, True), (3, 503, False), (5, 500, False), (2, 500, False)]
+    ("left_out", "status", "named"), [(3, 500, True), (3, 503, True), (5, 500, False), (2, 500, False)]
 )
 async def test_a_failed_request_that_this_replay_left_out_is_named(
     three: Three, rebuilds: Rebuilds, left_out: int, status: int, named: bool
 ) -> None:
     omissions = three.views[THREE].agreement.omissions
-    omissions.leave_out(left_out, status)
+    omissions.note_answer(left_out, answer(200), answer(status), excused=False)
     omissions.restart(2)
     rebuilds.judge(differs(4), 0)
     assert (AFTER_AN_OMISSION in rebuilds.judge(differs(4), 1)) is named

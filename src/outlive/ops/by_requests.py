@@ -127,7 +127,7 @@ class ByRequests:
             "migrated": copy.has_migrated,
             "rolled_back": copy.rolled_back,
             "may_be_lost": copy.majority.may_be_lost,
-            "left_out": copy.majority.agreement.omissions.first_risky,
+            "first_left_out": copy.majority.first_left_out,
             "outvoted": copy.recovery.recheck.warning if copy.recovery.recheck else "",
             "why_rebuilt": copy.recovery.why_rebuilt,
             "single_use": copy.lane.single_use,

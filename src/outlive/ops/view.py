@@ -89,7 +89,8 @@ AFTER_KEEP_LOG = (
 )
 LEFT_OUT = (
     "a replay at %s left out command %d, which had failed: if that changed anything first, even an id counter, later"
-    " writes went otherwise there - save the data of a copy that is not named here before you restart anything"
+    " writes went otherwise there - first save the data of a copy that has run since before that command, then see"
+    " docs/mishaps.md"
 )
 NO_DRILL = "no replica has finished a restore drill since its last start: one begins after two new snapshots"
 NOBODY_RESTORED = "no copy serves: if a new version can't take the old one's state, run the old one again"
@@ -241,8 +242,8 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     lines = [_may_lack(why, rows) for why in lacks]
     if differed := "; ".join(f"{row['name']} differs {row['differed']}" for row in rows if row.get("differed")):
         lines.append(f"the copies had parted when this run began: {differed} - {PARTED_HINT}")
-    if leaving := [row for row in rows if row.get("left_out")]:
-        lines.append(LEFT_OUT % (", ".join(row["name"] for row in leaving), min(row["left_out"] for row in leaving)))
+    if left_out := {row["name"]: row["first_left_out"] for row in rows if row.get("first_left_out")}:
+        lines.append(LEFT_OUT % (", ".join(left_out), min(left_out.values())))
     lines += dict.fromkeys(filter(None, (row.get("unchecked") for row in rows)))
     for name in (row["name"] for row in rows if row.get("keeps_failing")):
         lines.append(f"{name} keeps ending: `outlive logs {name}` says why")

@@ -283,7 +283,7 @@ class Agreement:
         if self.is_given_up(index):
             self._ledger.put(index, excused(digest, lost=True))
 
-    def left_out(self, index: Index) -> bytes:
+    def failure_if_left_out(self, index: Index) -> bytes:
         """Return the agreed digest of a command that a replay has to leave out; nothing if it is to be executed."""
         return self.omissions.failure_for(index, self._ledger.get(index))
 

@@ -356,7 +356,7 @@ class Applier:
             return verdict
         ruling = self.majority.rulings.of(index)
         if ruling is None:
-            failure = self.majority.agreement.left_out(index)
+            failure = self.majority.agreement.failure_if_left_out(index)
             if not failure:
                 return EXECUTE
             # The same bytes as if it was executed, for a retrial hashes them.

@@ -46,7 +46,7 @@ class Loading:
 
     def note_answer(self, index: Index, answer: bytes) -> None:
         """Take the digest of this copy's answer to a client's command."""
-        if not self.has_served and not self._agreement.left_out(index):  # else the service never got it
+        if not self.has_served and not self._agreement.failure_if_left_out(index):  # else the service never got it
             self.has_served = answer not in (SAID_503, NOT_EXECUTED)
 
     def may_explain(self, index: Index, answer: bytes, *, in_doubt: bool) -> bool:

@@ -45,6 +45,7 @@ from outlive.replica.last_call import FILE_NAME as LAST_CALL
 from outlive.replica.last_call import LastCall, SentCommand
 from outlive.replica.letters import Letter, letter, request_line
 from outlive.replica.loading import Loading
+from outlive.replica.memos import read_memo, write_memo
 from outlive.replica.notes import FOR_EVER, LogAhead, SetAside, Unrepeatable
 from outlive.replica.peers import PeerChannel
 from outlive.replica.recalled import Recalled
@@ -58,7 +59,7 @@ log = structlog.get_logger(room="replica")
 
 DIRECTORY_NAME = "answers"
 """What a replica answered, and has to stand by, is there beside its log."""
-_LEDGER, _REPORTS = "ledger", "reports"
+_LEDGER, _REPORTS, _LEFT_OUT = "ledger", "reports", "left-out"
 
 
 class MajorityOptions(NamedTuple):
@@ -189,6 +190,8 @@ class Majority:
         """The last command that was set aside after this copy had answered it. A rebuild takes long to get there."""
         self.rebuilds_failed = False
         """Rebuilds have not helped this copy, and it has not been ready since."""
+        self.first_left_out = read_memo(directory / _LEFT_OUT, Index) or 0
+        """By a replay here, in any life: later snapshots hold what came of that. Only the operator clears it."""
         if ledger.dropped_failure:
             self.wrong.set(ledger.dropped_failure)
         self.agreement.on_agreed = self._on_agreed
@@ -213,6 +216,9 @@ class Majority:
         self.loading.restart()
         self.rulings.reset(sessions)
         self.agreement.restart(index)
+        if (first := self.agreement.omissions.first) and not self.first_left_out:
+            self.first_left_out = first
+            write_memo(self.directory / _LEFT_OUT, first)
         self.ahead.restart(point, index, membership)
         for retrial in self.rulings.retrials.values():
             retrial.restart(index)

@@ -13,12 +13,15 @@ Not all of them can be left out at once, for one failure may have come of anothe
     9  anything       503                             200             left out
 
 Had 8 been left out together with 7, this copy would lack the counted try. So only 7 is, and 8 is judged by the next
-replay. 9 need not wait, since a service that answers 503 has changed nothing. `choose` has the whole rule.
+replay. 9 need not wait, since a 503 seldom comes of another command. `choose` has the whole rule.
+
+So a failure that comes again keeps its effect. One that is left out does not, whatever its status, and nothing here can
+tell whether it had one. That is why the operator is warned (`Majority.first_left_out`).
 
 A success whose answer broke off is no failure, though its client got 502 (`broken_off`).
 
-Nothing here is on disk: a replay finds it again. A `contract` service that can't be emptied has no second replay. It
-is spared the failures that it has seen itself, without a try (`Starter._leave_out_failures`).
+The choice is not on disk: a replay finds it again. A `contract` service that can't be emptied has no second replay.
+It is spared the failures that it has seen itself, without a try (`Starter._leave_out_failures`).
 """
 
 from __future__ import annotations
@@ -65,9 +68,9 @@ class Omissions:
     def __init__(self) -> None:
         self.chosen_by_drill: frozenset[Index] = frozenset()
         """Only in a stand-in, which has no agreed answers to go by: the drill decides for it."""
-        self.first_risky: Index = 0
-        """The first one that was left out and may have changed something before it failed; 0 if there is none."""
-        self._start: Index = 0
+        self.first: Index = 0
+        """The first finding that the present replay leaves out; 0 if there is none."""
+        self._chosen: set[Index] = set()
         self._found: dict[Index, Finding] = {}
         self._found_before: set[Index] = set()
         """Findings that may have been accidents, and were given one more replay."""
@@ -114,13 +117,9 @@ class Omissions:
         """Say whether the present replay has a finding at this command, so that a later one may leave it out."""
         return index in self._found
 
-    def may_explain(self, index: Index) -> bool:
-        """Say whether this replay leaves out a command before `index` that may have changed something."""
-        return any(self._start < at < index and status != 503 for at, status in self._left_out.items())
-
     def restart(self, start: Index) -> None:
         """Decide on the findings of the last replay. The next one begins after the command at `start`."""
-        found, self._found, self._start = self._found, {}, start
+        found, self._found = self._found, {}
         statuses = {index: finding.agreed_status for index, finding in found.items()}
         for index in sorted(choose(statuses, (status for at, status in self._left_out.items() if at > start))):
             if found[index].may_be_accident and index not in self._found_before:
@@ -128,8 +127,8 @@ class Omissions:
             else:
                 self.leave_out(index, statuses[index])
                 log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
-                if statuses[index] != 503:
-                    self.first_risky = self.first_risky or index
+                self._chosen.add(index)
+        self.first = min((index for index in self._chosen if index > start), default=0)
 
     def leave_out(self, index: Index, status: int) -> None:
         """Have replays pass over a command whose agreed answer has this status."""
