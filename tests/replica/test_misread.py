@@ -32,6 +32,7 @@ def test_a_new_version_doubts_the_snapshots_of_the_old_one_and_not_its_own(tmp_p
     KeptMisread(file, "two", []).learn(other)
     mended = KeptMisread(file, "three", [])
     assert [mended.against(version) for version in ("one", "two", "three")] == [WRONG, other, None]
+    assert mended.last == other
 
 
 @pytest.mark.parametrize(("taken_by", "blamed"), [("one", "this snapshot, or"), ("zero", "the version that runs")])

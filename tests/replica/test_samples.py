@@ -13,6 +13,7 @@ from tests.replica.parts import Request, TinyService, http
 from tests.storage.made import CLUSTER, made
 
 from outlive import limits
+from outlive.replica.difference import Difference
 from outlive.replica.samples import ANSWER, KEY_ORDER, NO_ANSWER, Samples
 from outlive.storage.manifest import HASH_BYTES, Sample
 from outlive.storage.snapshots import SnapshotStore
@@ -161,3 +162,11 @@ async def test_an_answer_that_breaks_off_is_no_wrong_one(pages: Pages, tmp_path:
     snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=await asyncio.to_thread(samples.take, 1))
     pages.answer = break_off
     assert str(await asyncio.to_thread(samples.differing, snapshot)) == f"GET /all, {NO_ANSWER}"
+
+
+@pytest.mark.parametrize(("where", "asked"), [("GET /tags", True), ("POST /tags", False), ("/tags", False)])
+async def test_a_read_that_has_shown_a_loss_is_not_pushed_out(pages: Pages, where: str, asked: bool) -> None:
+    samples = Samples(pages.address)
+    samples.pin(Difference(where, ANSWER, ""))
+    samples.hear(get(f"/{number}").head for number in range(limits.SAMPLES_MAX))
+    assert any(b"/tags" in sample.head for sample in await asyncio.to_thread(samples.take, 1)) is asked

@@ -44,6 +44,11 @@ class KeptMisread:
         """The one that counts against the version that runs."""
         return self._by_version.get(self._version)
 
+    @property
+    def last(self) -> Misread | None:
+        """The newest one, of whichever version."""
+        return next(reversed(self._by_version.values()), None)
+
     def against(self, version: str) -> Misread | None:
         """Return why the version that runs can't rely on a snapshot that was taken by `version`."""
         return self._by_version.get(version) or self.found

@@ -64,6 +64,7 @@ class Samples:
         self._recent: dict[bytes, bytes] = {}
         """Heads by their request line, the newest last."""
         self._untold: dict[bytes, bytes] = {}
+        self._pinned: dict[bytes, bytes] = {}
 
     def note(self, call: Call) -> None:
         """Remember a read that a client got 200 for."""
@@ -87,10 +88,19 @@ class Samples:
         for sample in snapshot.manifest.samples:
             _keep(self._recent, sample.head)
 
+    def pin(self, read: Difference) -> None:
+        """Keep sampling a read that has shown lost state, even if no client sends it again: the mend may be wrong.
+
+        Only its path is known, so one that needs a login or a query tells nothing.
+        """
+        if re.fullmatch(r"GET /[!-~]*", read.where):
+            head = f"{read.where} HTTP/1.1\r\nHost: localhost\r\n".encode()
+            self._pinned = {_line(head): head}
+
     def take(self, index: Index) -> tuple[Sample, ...]:
         """Return the reads that the service, which rests at `index`, answers the same twice. Blocks."""
         samples, until = [], time.monotonic() + limits.SAMPLING_SECONDS_MAX
-        for line, head in reversed((self._recent | self._untold).items()):
+        for line, head in reversed((self._pinned | self._recent | self._untold).items()):
             if not self._may_ask(head) or time.monotonic() > until:
                 continue
             request = read_bytes(head, index, b"")
@@ -99,6 +109,7 @@ class Samples:
                 samples.append(Sample(head, digest))
             else:
                 self._recent.pop(line, None)  # it may hang the service, or end it
+                self._pinned.pop(line, None)
         return tuple(samples)
 
     def differing(self, snapshot: Snapshot) -> Difference | None:
