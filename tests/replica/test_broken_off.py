@@ -8,10 +8,12 @@ from pathlib import Path
 
 import pytest
 from structlog.testing import capture_logs
+from tests.replica import alone
 from tests.replica.copies import Copy, Mesh, bodies
 from tests.replica.parts import Request, http, until
 
 from outlive import limits
+from outlive.replica import calls
 from outlive.replica.answers import AnswerDigest, differing_part, is_undone, may_be_transient, without_fields
 from outlive.replica.broken_off import BAD_UPSTREAM, broken_off, is_broken_off, service_status
 from outlive.replica.notes import Resume
@@ -165,3 +167,25 @@ async def test_a_retry_is_not_blamed_for_what_its_first_attempt_does_in_a_replay
     assert copy.keeper.kept == [b"1", b"3", b"5", b"7", b"9"]
     assert "may end because of a command" not in str(logs)
     assert ends or "command 4 had failed then" in str(logs)
+
+
+@pytest.mark.parametrize(("times", "kept"), [(1, [b"1", b"2", b"3"]), (2, [b"1", b"3"])])
+async def test_a_write_that_outlasts_the_servers_timeout_is_the_same_in_a_replay(
+    monkeypatch: pytest.MonkeyPatch, times: int, kept: list[bytes]
+) -> None:
+    """After Go's WriteTimeout the handler succeeds, and no answer is sent. A pause of the machine is enough."""
+
+    async def hang_up_late(request: Request, writer: asyncio.StreamWriter) -> None:
+        asyncio.get_running_loop().call_later(0.1, writer.close)
+
+    monkeypatch.setattr(calls, "SERVER_TIMEOUT_SECONDS_MIN", 0.05)
+    copy = alone.Copy()
+    copy.lane.single_use, copy.tiny.answer = True, alone.misbehave_at(copy, b"2", hang_up_late, times)
+    copy.run()
+    copy.deliver(1, 2, 3)
+    await copy.ready(3)
+    assert (copy.tiny.bodies(), copy.process.restarts) == (kept, times)
+    await copy.process.kill()
+    await until(lambda: copy.process.restarts > times and copy.recovery.ready)
+    assert copy.tiny.bodies() == kept
+    await copy.close()

@@ -7,9 +7,10 @@ import time
 
 import pytest
 from tests.replica.drilled import ALL, END, START, Drilled, Notes
-from tests.replica.parts import Request, batch_of, command, hang, http
+from tests.replica.parts import Request, batch_of, command, hang, hang_up, http
 
 from outlive import limits
+from outlive.replica import calls
 from outlive.replica.drill_verdict import DrillReport, carry_out
 from outlive.replica.drivers import HttpDriver
 from outlive.replica.majority import MajorityOptions
@@ -178,3 +179,15 @@ async def test_a_stand_in_that_is_about_to_be_rebuilt_has_not_arrived(
     start, end = drilled.snapshot(START, [1, 2, 3]), drilled.snapshot(START + 1, [1, 2, 3, 4])
     stand_in = drilled.stand_in(drilled.work)
     assert stand_in.between((await stand_in.carry_on(start, drilled.log(), end)).state, end) is None
+
+
+async def test_a_hang_up_that_comes_later_than_at_the_living_copies_is_the_same(
+    drilled: Drilled, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def hang_up_at_10(request: Request, writer: asyncio.StreamWriter) -> None:
+        await (hang_up if request.body == b"10" else drilled.service.serve)(request, writer)
+
+    monkeypatch.setattr(calls, "SERVER_TIMEOUT_SECONDS_MIN", 0)
+    monkeypatch.setattr(limits, "DRILL_SILENCE_SECONDS_MAX", 10)
+    drilled.service.answer, drilled.errors = hang_up_at_10, {10: 502}
+    assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")

@@ -29,6 +29,8 @@ READ_WITH_HEAD_BYTES = 4096
 not at others, so it is not told to close then."""
 FINISH_SECONDS = 1.0
 """Where nothing tells when the service is done with a call, it is once nothing has come for so long."""
+SERVER_TIMEOUT_SECONDS_MIN = 1.0
+"""A server that hangs up sooner does so because its handler has raised."""
 _LOOSE_FRAMING = re.compile(rb"^server: .* Python/\S+\r$", re.IGNORECASE | re.MULTILINE)
 """Python's `http.server` leaves framing to its handlers, so its connections are used once. A body that one has not read
 would begin the next call, and one that it sends with a 204 the next answer."""
@@ -44,6 +46,7 @@ class Fate(enum.Enum):
     NOT_SENT = "nothing was sent: the service takes no connection or has ended, or the call was given up before"
     LOST = "the connection ended before an answer began that is surely this call's"
     UNANSWERED = "the same, of a connection that was opened for this call: it was not closed for being idle"
+    ABANDONED = "the same, but so late that it may be the server's timeout: the handler may have succeeded"
     BROKEN = "the connection ended in the middle of the answer"
     MALFORMED = "the answer broke the protocol, or a bound"
     SILENT = "no answer within the time allowed"
@@ -126,6 +129,7 @@ class Connection(asyncio.Protocol):
         """Requests of this turn of the loop: one write, and one wake-up of the service, for all of them."""
         self.moved_at = self._loop.time()
         """When the connection last came into use, or brought an answer."""
+        self._opened_at = self.moved_at
         self._events_seen_at = float("-inf")
         """When the answer under way was first seen to be a stream of events."""
         self._aborted = False
@@ -325,7 +329,9 @@ class Connection(asyncio.Protocol):
 
     @property
     def _lost(self) -> Fate:
-        return Fate.LOST if self._used else Fate.UNANSWERED
+        if self._used:
+            return Fate.LOST
+        return Fate.UNANSWERED if self._loop.time() - self._opened_at < SERVER_TIMEOUT_SECONDS_MIN else Fate.ABANDONED
 
     def _fail(self, failed: CallFailed) -> None:
         """End the connection, and with it the calls: the first of them as `failed`, any others as LOST."""

@@ -88,6 +88,8 @@ class Recovery:
         """Whether passed calls, streams or an export may have kept the service busy since then."""
         self.why_rebuilt = ""
         """Why the service was last rebuilt; empty once it is ready again."""
+        self.is_stand_in = False
+        """All its commands were agreed by the living copies, though its own `Majority` can't know that."""
         self._mode = mode
         self._service = service
         self._ordering = ordering
@@ -414,6 +416,7 @@ class Recovery:
         SILENT, or dropped before a hang  suspect                      named, and tried again after each rebuild
         any other, and the service ended  suspect                      inquest
         LOST, or one of several           suspect                      tried again on a connection of its own
+        ABANDONED                         suspect                      502, and compared with the agreed one
         UNANSWERED, BROKEN or MALFORMED   502, see `broken_off`        the same, and compared with the agreed one
 
         No command is suspected for a service that had missed its signs of life before.
@@ -449,7 +452,13 @@ class Recovery:
                     self._lane.single_use = True  # so that the failure of a connection is that of its call
                     self.on_single_use()
                 return failed.why
-            # UNANSWERED, BROKEN or MALFORMED: the service got just this call, and lives. So that is its answer.
+            is_agreed = self.is_stand_in or self._applier.current_index <= self._majority.agreement.agreed
+            if failed.fate is Fate.ABANDONED and not is_agreed:
+                # As a 502 it would be left out of replays, though it may have had its effect here.
+                self._distrust_index()
+                self._suspect("ended")
+                return failed.why
+            # The service got just this call, and lives. So that is its answer.
             log.warning("bad answer recorded as 502", index=self._applier.current_index, why=failed.why)
             self._applier.settle(broken_off(failed.status) if 200 <= failed.status < 400 else BAD_UPSTREAM)
 
