@@ -168,5 +168,8 @@ async def test_an_answer_that_breaks_off_is_no_wrong_one(pages: Pages, tmp_path:
 async def test_a_read_that_has_shown_a_loss_is_not_pushed_out(pages: Pages, where: str, asked: bool) -> None:
     samples = Samples(pages.address)
     samples.pin(Difference(where, ANSWER, ""))
+    found, pages.page = pages.page, http(b"", 404)  # early in the replay
+    assert not await asyncio.to_thread(samples.take, 1)
+    pages.page = found
     samples.hear(get(f"/{number}").head for number in range(limits.SAMPLES_MAX))
-    assert any(b"/tags" in sample.head for sample in await asyncio.to_thread(samples.take, 1)) is asked
+    assert (b"/tags" in (await asyncio.to_thread(samples.take, 1))[0].head) is asked

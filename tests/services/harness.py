@@ -176,7 +176,8 @@ class Comeback(NamedTuple):
     applied: dict[float, int]
 
     def reached(self, index: int) -> float:
-        return min(at for at, applied in self.applied.items() if applied >= index)
+        """A service may get there and die between two looks."""
+        return min((at for at, applied in self.applied.items() if applied >= index), default=max(self.applied))
 
 
 def comeback(replica: Replica) -> Comeback:

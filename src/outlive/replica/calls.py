@@ -30,7 +30,7 @@ not at others, so it is not told to close then."""
 FINISH_SECONDS = 1.0
 """Where nothing tells when the service is done with a call, it is once nothing has come for so long."""
 SERVER_TIMEOUT_SECONDS_MIN = 1.0
-"""A server that hangs up sooner does so because its handler has raised."""
+"""If a server hangs up sooner, its handler is taken to have raised. A shorter timeout looks just like that."""
 _LOOSE_FRAMING = re.compile(rb"^server: .* Python/\S+\r$", re.IGNORECASE | re.MULTILINE)
 """Python's `http.server` leaves framing to its handlers, so its connections are used once. A body that one has not read
 would begin the next call, and one that it sends with a 204 the next answer."""

@@ -100,7 +100,8 @@ class Samples:
     def take(self, index: Index) -> tuple[Sample, ...]:
         """Return the reads that the service, which rests at `index`, answers the same twice. Blocks."""
         samples, until = [], time.monotonic() + limits.SAMPLING_SECONDS_MAX
-        for line, head in reversed((self._pinned | self._recent | self._untold).items()):
+        newest_first = dict(reversed((self._recent | self._untold).items()))
+        for line, head in (self._pinned | newest_first).items():
             if not self._may_ask(head) or time.monotonic() > until:
                 continue
             request = read_bytes(head, index, b"")
@@ -109,7 +110,8 @@ class Samples:
                 samples.append(Sample(head, digest))
             else:
                 self._recent.pop(line, None)  # it may hang the service, or end it
-                self._pinned.pop(line, None)
+                if not status:
+                    self._pinned.pop(line, None)
         return tuple(samples)
 
     def differing(self, snapshot: Snapshot) -> Difference | None:
