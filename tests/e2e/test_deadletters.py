@@ -60,7 +60,7 @@ def test_an_operator_sees_to_what_was_set_aside(clusters: Clusters) -> None:
     order(cluster, "milk")
     retried = deadletter(cluster, "retry", str(letter["index"]))
     assert (retried.returncode, retried.stdout) == (2, ""), retried.stderr
-    assert retried.stderr.startswith("error: The request ended the service, and was set aside - ")
+    assert retried.stderr.startswith("error: The request ended the service or its connection, and was set aside - ")
     (again,) = eventually(lambda: letters(cluster), 10, "it is set aside again")
     assert again["index"] > letter["index"]
     assert deadletter(cluster, "drop", str(again["index"])).returncode == 0

@@ -10,7 +10,7 @@ import pytest
 from structlog.testing import capture_logs
 from tests.replica import alone
 from tests.replica.copies import Copy, Mesh, bodies
-from tests.replica.parts import Request, http, until
+from tests.replica.parts import Answer, Request, hang_up, http, until
 
 from outlive import limits
 from outlive.replica import calls
@@ -169,18 +169,23 @@ async def test_a_retry_is_not_blamed_for_what_its_first_attempt_does_in_a_replay
     assert ends or "command 4 had failed then" in str(logs)
 
 
-@pytest.mark.parametrize(("times", "kept"), [(1, [b"1", b"2", b"3"]), (2, [b"1", b"3"])])
-async def test_a_write_that_outlasts_the_servers_timeout_is_the_same_in_a_replay(
-    monkeypatch: pytest.MonkeyPatch, times: int, kept: list[bytes]
-) -> None:
-    """After Go's WriteTimeout the handler succeeds, and no answer is sent. A pause of the machine is enough."""
-
-    async def hang_up_late(request: Request, writer: asyncio.StreamWriter) -> None:
+def hang_up_late(sent: bytes = b"") -> Answer:
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(sent)
         asyncio.get_running_loop().call_later(0.1, writer.close)
 
+    return answer
+
+
+@pytest.mark.parametrize("sent", [b"", b"HTTP/1.1 103 Early Hints\r\n\r\n"])
+@pytest.mark.parametrize(("times", "kept"), [(1, [b"1", b"2", b"3"]), (2, [b"1", b"3"])])
+async def test_a_write_that_outlasts_the_servers_timeout_is_the_same_in_a_replay(
+    monkeypatch: pytest.MonkeyPatch, times: int, kept: list[bytes], sent: bytes
+) -> None:
+    """After Go's WriteTimeout the handler succeeds, and no answer is sent. A pause of the machine is enough."""
     monkeypatch.setattr(calls, "SERVER_TIMEOUT_SECONDS_MIN", 0.05)
     copy = alone.Copy()
-    copy.lane.single_use, copy.tiny.answer = True, alone.misbehave_at(copy, b"2", hang_up_late, times)
+    copy.lane.single_use, copy.tiny.answer = True, alone.misbehave_at(copy, b"2", hang_up_late(sent), times)
     copy.run()
     copy.deliver(1, 2, 3)
     await copy.ready(3)
@@ -188,4 +193,19 @@ async def test_a_write_that_outlasts_the_servers_timeout_is_the_same_in_a_replay
     await copy.process.kill()
     await until(lambda: copy.process.restarts > times and copy.recovery.ready)
     assert copy.tiny.bodies() == kept
+    await copy.close()
+
+
+async def test_a_timeout_in_a_replay_does_not_pass_for_an_agreed_hang_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The handler had raised, and succeeds now."""
+    copy = alone.Copy()
+    copy.lane.single_use, copy.tiny.answer = True, alone.misbehave_at(copy, b"2", hang_up)
+    copy.run()
+    copy.deliver(1, 2)
+    await until(lambda: copy.majority.agreement.confirmed == 2)
+    monkeypatch.setattr(calls, "SERVER_TIMEOUT_SECONDS_MIN", 0.05)
+    copy.tiny.answer = alone.misbehave_at(copy, b"2", hang_up_late(), times=9)
+    await copy.process.kill()
+    await until(lambda: copy.process.restarts and copy.recovery.ready)
+    assert (copy.tiny.bodies(), copy.majority.first_left_out, copy.process.restarts) == ([b"1"], 2, 3)
     await copy.close()

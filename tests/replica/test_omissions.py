@@ -67,7 +67,7 @@ def test_a_refusal_is_left_out_only_if_it_is_excused() -> None:
 def test_two_accidents_do_not_add_up_if_the_503_was_given_again_in_between() -> None:
     omissions = Omissions()
     for _ in range(2):
-        omissions.note_no_answer(1)
+        omissions.note_no_answer(1, 503)
         omissions.restart(0)
         assert replay(omissions, {1: (503, 503)}) == []
 

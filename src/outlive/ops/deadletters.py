@@ -331,7 +331,7 @@ _WOULD_RESTORE = problem(
 _WOULD_OMIT = problem(
     409,
     "would_lose",
-    "A drop rebuilds all copies without a request that had failed, and later writes may rest on that",
+    "A drop rebuilds all copies, and they may again leave out a request that had failed",
     f"{OMISSION_HINT}; then drop it with --force (?force=true)",
 )
 _WOULD_UNDO = problem(

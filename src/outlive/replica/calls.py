@@ -46,7 +46,7 @@ class Fate(enum.Enum):
     NOT_SENT = "nothing was sent: the service takes no connection or has ended, or the call was given up before"
     LOST = "the connection ended before an answer began that is surely this call's"
     UNANSWERED = "the same, of a connection that was opened for this call: it was not closed for being idle"
-    ABANDONED = "the same, but so late that it may be the server's timeout: the handler may have succeeded"
+    DROPPED_LATE = "UNANSWERED, but so late that it may be the server's timeout: the handler may have succeeded"
     BROKEN = "the connection ended in the middle of the answer"
     MALFORMED = "the answer broke the protocol, or a bound"
     SILENT = "no answer within the time allowed"
@@ -308,7 +308,9 @@ class Connection(asyncio.Protocol):
         try:
             outcome = self._parser.eof(unread=exc is not None and self._sent_body)
         except BadResponse as error:
-            self._fail(CallFailed(Fate.BROKEN if self._answering else self._lost, str(error), self._parser.status))
+            status, lost = self._parser.status, self._lost
+            is_broken = status >= 200 or (self._answering and lost is Fate.UNANSWERED)  # a timeout may follow a 103
+            self._fail(CallFailed(Fate.BROKEN if is_broken else lost, str(error), status))
             return
         if outcome is not None and self._calls and not self._may_be_early(outcome):
             # An answer that ends with its connection looks whole if we cut it, or the service died meanwhile.
@@ -331,7 +333,8 @@ class Connection(asyncio.Protocol):
     def _lost(self) -> Fate:
         if self._used:
             return Fate.LOST
-        return Fate.UNANSWERED if self._loop.time() - self._opened_at < SERVER_TIMEOUT_SECONDS_MIN else Fate.ABANDONED
+        is_late = self._loop.time() - self._opened_at >= SERVER_TIMEOUT_SECONDS_MIN
+        return Fate.DROPPED_LATE if is_late else Fate.UNANSWERED
 
     def _fail(self, failed: CallFailed) -> None:
         """End the connection, and with it the calls: the first of them as `failed`, any others as LOST."""

@@ -20,8 +20,8 @@ MISSING_STATE = "state that the snapshot leaves out"
 AFTER_A_RESTORE = ", alike after each start from a snapshot"
 """Ends `differing` if a restored copy gave one wrong answer each time. Chance would not do that; missing state does."""
 OMISSION_HINT = (
-    "if the request that failed had changed anything, even an id counter, only copies that were not rebuilt since hold"
-    " what clients were told; save their data before you stop them"
+    "if the request that failed had changed anything, even an id counter, a replay without it changes later writes;"
+    " if a new version began this, go back to the old one, else save the data of a copy that was not rebuilt"
 )
 LACKS_STATE_PAGE = "'If an export forgets state' in docs/snapshots.md"
 LACKS_STATE_HINT = (
@@ -63,7 +63,7 @@ class Letter(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 _WHY = {
-    "ended": "The request ended the service, and was set aside",
+    "ended": "The request ended the service or its connection, and was set aside",
     "silent": "The request took longer than it may, and was set aside",
     "operator": "The request was set aside by an operator",
     "alone": "One copy can't give the agreed answer to the request any more, and stays away",

@@ -10,6 +10,7 @@ It also sees to what a copy must know after a crash: its `last_call`, and for a 
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import re
 from collections import deque
@@ -164,6 +165,7 @@ class Majority:
         self._new_failures: deque[tuple[Index, bytes]] = deque()
         """Of a retrial that is not compared yet: where this copy has failed, and the answer before is given up."""
         self._me = me
+        self._ordering = ordering
         self.digest_of = AnswerDigest(options.noise, options.places)
         self.ahead = LogAhead(ordering)
         self.directory = directory
@@ -222,6 +224,17 @@ class Majority:
         self.ahead.restart(point, index, membership)
         for retrial in self.rulings.retrials.values():
             retrial.restart(index)
+
+    def bound_forgotten(self, target: Slot) -> None:
+        """Note how far this copy may have answered in an earlier life: no further than the sidecar's first barrier.
+
+        It does not wait for the service: what is ordered while that loads could never be reported.
+        """
+        if self._ordering.status().point < target:
+            asyncio.get_running_loop().call_later(limits.TICK_SECONDS, self.bound_forgotten, target)
+        else:
+            base = self._ordering.base_at(max(target, self._ordering.base.slot))
+            self.agreement.bound_forgotten(base.index)
 
     def before_sending(self, index: Index) -> None:
         """Take note that the service is about to get a command."""

@@ -28,7 +28,7 @@ NEVER = b""
 Cause = Literal["ended", "silent", "differs", "operator", "ends later", "alone"]
 """Why there is a dead letter.
 
-    ended, silent   the command ended the service, or took too long, and is set aside
+    ended, silent   the command ended the service or its connection, or took too long, and is set aside
     differs         the copies answer differently, and all writes are refused
     operator        an operator has set it aside
     ends later      it was answered, and the service does not outlive it (see `inquest`)

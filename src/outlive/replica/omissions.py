@@ -109,9 +109,9 @@ class Omissions:
         elif excused and is_failure(agreed) and status_of(ours) != status:
             self._found[index] = Finding(status, may_be_accident=False)
 
-    def note_no_answer(self, index: Index) -> None:
-        """Learn that the service ended or hung at an agreed 503. It is left out the second time."""
-        self._found[index] = Finding(503, may_be_accident=True)
+    def note_no_answer(self, index: Index, status: int) -> None:
+        """Learn that a command which had failed with `status` got no answer here. It is left out the second time."""
+        self._found[index] = Finding(status, may_be_accident=True)
 
     def has_found(self, index: Index) -> bool:
         """Say whether the present replay has a finding at this command, so that a later one may leave it out."""

@@ -89,7 +89,7 @@ class Recovery:
         self.why_rebuilt = ""
         """Why the service was last rebuilt; empty once it is ready again."""
         self.is_stand_in = False
-        """All its commands were agreed by the living copies, though its own `Majority` can't know that."""
+        """Then a late hang-up is a 502, as it may have been at the living copies. As a suspect it would stall."""
         self._mode = mode
         self._service = service
         self._ordering = ordering
@@ -165,7 +165,7 @@ class Recovery:
     async def run(self) -> None:
         """Recover for ever; ends by being cancelled."""
         if self._majority.agreement.forgotten_until is None:
-            self._ordering.read_barrier(self._bound_forgotten)
+            self._ordering.read_barrier(self._majority.bound_forgotten)
         if (call := self._majority.last_call.call).index:
             self._look_into(Interrupted(call.index, call.index, "ended", alone=True, tried=call.on_trial))
         try:
@@ -390,17 +390,6 @@ class Recovery:
         self._ordering.read_barrier(on_barrier)
         return await reached
 
-    def _bound_forgotten(self, target: Slot) -> None:
-        """Note how far this copy may have answered in an earlier life: no further than the sidecar's first barrier.
-
-        It does not wait for the service: what is ordered while that loads could never be reported.
-        """
-        if self._ordering.status().point < target:
-            self._loop.call_later(limits.TICK_SECONDS, self._bound_forgotten, target)
-        else:
-            base = self._ordering.base_at(max(target, self._ordering.base.slot))
-            self._majority.agreement.bound_forgotten(base.index)
-
     def _is_stalled(self) -> bool:
         """Say whether it is silent, or busy with a command for longer than is usual, while a peer has answered that."""
         if self.heartbeat is not None and self.heartbeat.silent:
@@ -416,7 +405,7 @@ class Recovery:
         SILENT, or dropped before a hang  suspect                      named, and tried again after each rebuild
         any other, and the service ended  suspect                      inquest
         LOST, or one of several           suspect                      tried again on a connection of its own
-        ABANDONED                         suspect                      502, and compared with the agreed one
+        DROPPED_LATE                      suspect                      left out the second time if a 5xx, else 502
         UNANSWERED, BROKEN or MALFORMED   502, see `broken_off`        the same, and compared with the agreed one
 
         No command is suspected for a service that had missed its signs of life before.
@@ -452,15 +441,23 @@ class Recovery:
                     self._lane.single_use = True  # so that the failure of a connection is that of its call
                     self.on_single_use()
                 return failed.why
-            is_agreed = self.is_stand_in or self._applier.current_index <= self._majority.agreement.agreed
-            if failed.fate is Fate.ABANDONED and not is_agreed:
-                # As a 502 it would be left out of replays, though it may have had its effect here.
-                self._distrust_index()
-                self._suspect("ended")
+            if failed.fate is Fate.DROPPED_LATE and not self.is_stand_in and self._refuse_as_502():
                 return failed.why
             # The service got just this call, and lives. So that is its answer.
             log.warning("bad answer recorded as 502", index=self._applier.current_index, why=failed.why)
             self._applier.settle(broken_off(failed.status) if 200 <= failed.status < 400 else BAD_UPSTREAM)
+
+    def _refuse_as_502(self) -> bool:
+        """Keep a call that may have succeeded from counting as a failure. False if a 502 would differ anyway."""
+        agreement, index = self._majority.agreement, self._applier.current_index
+        if status := agreement.server_errors(index, index).get(index):
+            agreement.omissions.note_no_answer(index, status)
+            self._blame_request()
+        elif index <= agreement.agreed:
+            return False
+        self._distrust_index()
+        self._suspect("ended")
+        return True
 
     def _hung_by_itself(self) -> str:
         """Suspect no command: the heartbeat has missed its signs before the service got one."""
@@ -545,7 +542,7 @@ class Recovery:
         if agreement.scanning:
             self._blame_request()
         elif first == last and agreement.said_503(first) and alone:
-            agreement.omissions.note_no_answer(first)
+            agreement.omissions.note_no_answer(first, 503)
             self._blame_request()
 
     def _blame_request(self) -> None:
