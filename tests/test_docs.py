@@ -6,6 +6,7 @@ import ast
 import importlib
 import json
 import re
+from collections import defaultdict
 from pathlib import Path
 from typing import get_args
 
@@ -84,6 +85,19 @@ def test_named_parts_of_the_source_exist(path: Path) -> None:
             found: object = importlib.import_module("outlive." + file.removesuffix(".py").replace("/", "."))
             for name in part.split("."):
                 found = getattr(found, name)
+
+
+def test_named_members_of_classes_exist() -> None:
+    """ARCHITECTURE.md and comments also name them without their file, as in `Applier.advance`."""
+    texts = [path.read_text() for path in SOURCE.rglob("*.py")]
+    bodies: dict[str, str] = defaultdict(str)
+    for text in texts:
+        for name, body in re.findall(r"^class (\w+)(.*?)(?=^\w|\Z)", text, re.MULTILINE | re.DOTALL):
+            bodies[name] += body
+    for text in (*texts, (ROOT / "ARCHITECTURE.md").read_text()):
+        named = [(name, member) for name, member in re.findall(r"`(\w+)\.(\w+)`", text) if name in bodies]
+        defined = r"(def |self\.|\n    ){}\b"
+        assert [(name, member) for name, member in named if not re.search(defined.format(member), bodies[name])] == []
 
 
 def test_the_glossary_has_one_meaning_for_each_word() -> None:
