@@ -64,8 +64,8 @@ BODY_BYTES_MAX = 1024 * 1024
 CHUNK_EXTENSION_BYTES_MAX = 1024
 RESPONSE_HEAD_BYTES_MAX = 64 * 1024
 RESPONSE_BODY_BYTES_MAX = 8 * 1024 * 1024
-INTERIM_RESPONSES_MAX = 8
-"""1xx answers of the service before its final one."""
+INTERIM_RESPONSES_MAX = 10_000
+"""1xx answers of the service before its final one. A slow handler may send a 102 with each step."""
 
 HEAD_SECONDS_MAX = 10.0
 BODY_SECONDS_MAX = 60.0

@@ -6,6 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.protocols import bytes_of
 
+from outlive.limits import INTERIM_RESPONSES_MAX
 from outlive.protocols.fields import HttpLimits
 from outlive.protocols.problems import problem
 from outlive.protocols.responses import BadResponse, ResponseParser, response_bytes
@@ -216,7 +217,7 @@ def test_an_answer_that_ends_with_the_connection_is_the_last() -> None:
 def test_each_answer_may_follow_interim_ones() -> None:
     """The bound is on those before one answer, not on the connection."""
     parser = parser_for_all(*[b"GET"] * 9)
-    parser.feed((answer(line=b"HTTP/1.1 103 Early Hints") * 8 + answer(b"Content-Length: 0")) * 9)
+    parser.feed((answer(line=b"HTTP/1.1 103 Early Hints") * INTERIM_RESPONSES_MAX + answer(b"Content-Length: 0")) * 9)
     for _ in range(8):
         assert parser.feed(b"") == Outcome(200, b"", b"")
 
@@ -245,7 +246,7 @@ def test_what_comes_beyond_the_last_awaited_answer_spoils_the_connection() -> No
         b"HTTP/1.1 200 OK\n\n",
         b"hello\r\n",
         answer(line=b"HTTP/1.1 101 Switching Protocols"),
-        answer(line=b"HTTP/1.1 100 Continue") * 9,
+        answer(line=b"HTTP/1.1 100 Continue") * (INTERIM_RESPONSES_MAX + 1),
         answer(b"Content-Length: 1", b"Transfer-Encoding: chunked"),
         answer(b"Content-Length: 1", b"Content-Length: 1"),
         answer(b"Content-Length: 1, 1"),
