@@ -181,13 +181,20 @@ async def test_a_stand_in_that_is_about_to_be_rebuilt_has_not_arrived(
     assert stand_in.between((await stand_in.carry_on(start, drilled.log(), end)).state, end) is None
 
 
-async def test_a_hang_up_that_comes_later_than_at_the_living_copies_is_the_same(
-    drilled: Drilled, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("times", "result"), [(1, "passed"), (2, "failed")])
+async def test_the_servers_own_timeout_is_no_answer_to_compare(
+    drilled: Drilled, monkeypatch: pytest.MonkeyPatch, times: int, result: str
 ) -> None:
-    async def hang_up_at_10(request: Request, writer: asyncio.StreamWriter) -> None:
-        await (hang_up if request.body == b"10" else drilled.service.serve)(request, writer)
+    """As a 502 it would stop all writes, or be held against the export for good."""
+    troubles = [hang_up] * times
+
+    async def hang_up_at_first(request: Request, writer: asyncio.StreamWriter) -> None:
+        is_first = request.body == b"%d" % (START + 1)  # that one has a new connection
+        await (troubles.pop() if is_first and troubles else drilled.service.serve)(request, writer)
 
     monkeypatch.setattr(calls, "SERVER_TIMEOUT_SECONDS_MIN", 0)
-    monkeypatch.setattr(limits, "DRILL_SILENCE_SECONDS_MAX", 10)
-    drilled.service.answer, drilled.errors = hang_up_at_10, {10: 502}
-    assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
+    monkeypatch.setattr(limits, "REST_SECONDS", 0.01)
+    monkeypatch.setattr(limits, "DRILL_SILENCE_SECONDS_MAX", 30 if result == "passed" else 2)
+    drilled.service.answer = hang_up_at_first
+    report = await drilled.report(ALL)
+    assert (report.result, report.difference) == (result, None)

@@ -182,6 +182,7 @@ async def like_living(
         a command failed there, and not here      after that: leave it out, if the state `differs`
         it got 503 there, and another 5xx here    the same
         it got 503 there, and no answer here      the stand-in does not get there, and the drill fails
+        the server's timeout drops it here        it is tried again; the second time the drill fails in that way
 
     A living copy is rebuilt in the same cases. Otherwise one locked file would stop all writes. A stand-in is alone,
     so its own `Majority` does not know what the living copies have answered.

@@ -15,8 +15,8 @@ Not all of them can be left out at once, for one failure may have come of anothe
 Had 8 been left out together with 7, this copy would lack the counted try. So only 7 is, and 8 is judged by the next
 replay. 9 need not wait, since a 503 seldom comes of another command. `choose` has the whole rule.
 
-So a failure that comes again keeps its effect. One that is left out does not, whatever its status, and nothing here can
-tell whether it had one. That is why the operator is warned (`Majority.first_left_out`).
+So a failure that is answered alike keeps its effect. One that is left out does not, whatever its status, and nothing
+here can tell whether it had one. That is why the operator is warned (`Majority.first_left_out`).
 
 A success whose answer broke off is no failure, though its client got 502 (`broken_off`).
 

@@ -88,8 +88,6 @@ class Recovery:
         """Whether passed calls, streams or an export may have kept the service busy since then."""
         self.why_rebuilt = ""
         """Why the service was last rebuilt; empty once it is ready again."""
-        self.is_stand_in = False
-        """Then a late hang-up is a 502, as it may have been at the living copies. As a suspect it would stall."""
         self._mode = mode
         self._service = service
         self._ordering = ordering
@@ -405,7 +403,7 @@ class Recovery:
         SILENT, or dropped before a hang  suspect                      named, and tried again after each rebuild
         any other, and the service ended  suspect                      inquest
         LOST, or one of several           suspect                      tried again on a connection of its own
-        DROPPED_LATE                      suspect                      left out the second time if a 5xx, else 502
+        DROPPED_LATE                      suspect                      as a 5xx: left out the second time; else 502
         UNANSWERED, BROKEN or MALFORMED   502, see `broken_off`        the same, and compared with the agreed one
 
         No command is suspected for a service that had missed its signs of life before.
@@ -441,23 +439,26 @@ class Recovery:
                     self._lane.single_use = True  # so that the failure of a connection is that of its call
                     self.on_single_use()
                 return failed.why
-            if failed.fate is Fate.DROPPED_LATE and not self.is_stand_in and self._refuse_as_502():
+            if failed.fate is Fate.DROPPED_LATE and self._could_pass_as_failure():
+                self._try_late_drop_again()
                 return failed.why
             # The service got just this call, and lives. So that is its answer.
             log.warning("bad answer recorded as 502", index=self._applier.current_index, why=failed.why)
             self._applier.settle(broken_off(failed.status) if 200 <= failed.status < 400 else BAD_UPSTREAM)
 
-    def _refuse_as_502(self) -> bool:
-        """Keep a call that may have succeeded from counting as a failure. False if a 502 would differ anyway."""
+    def _could_pass_as_failure(self) -> bool:
+        """Say whether a 502 for the present command could be agreed, or match what is."""
+        agreement, index = self._majority.agreement, self._applier.current_index
+        return index > agreement.agreed or agreement.has_server_error(index)
+
+    def _try_late_drop_again(self) -> None:
+        """The handler may have succeeded. As a failure it would keep its effect here, and lose it in a replay."""
         agreement, index = self._majority.agreement, self._applier.current_index
         if status := agreement.server_errors(index, index).get(index):
             agreement.omissions.note_no_answer(index, status)
             self._blame_request()
-        elif index <= agreement.agreed:
-            return False
         self._distrust_index()
         self._suspect("ended")
-        return True
 
     def _hung_by_itself(self) -> str:
         """Suspect no command: the heartbeat has missed its signs before the service got one."""

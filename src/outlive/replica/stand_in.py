@@ -265,7 +265,7 @@ class StandIn:
         is_contract = options.state == "contract"
         mode = "volatile" if is_contract else options.state  # it never goes on from a state of its own
         recovery = Recovery(mode, self._service, past, applier, lane, pool, restorer)
-        recovery.is_stand_in, recovery.starter.may_share_state = True, is_contract
+        recovery.starter.may_share_state = is_contract
         self._service.reset_backoff()  # the stand-in before this one has not crashed
         running = asyncio.create_task(recovery.run())
         try:
