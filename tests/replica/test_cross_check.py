@@ -453,3 +453,14 @@ async def test_a_version_that_mends_the_export_may_take_over_the_log(
     checked.shop.forgets = ()
     report = await check_successor(checked.stand_in(), None, end, checked.log, {})
     assert (report.result, "a change in /likes" in report.why) == (result, bool(forgot))
+
+
+async def test_copies_do_not_go_back_to_a_log_that_changes_the_ids_they_gave_out(tmp_path: Path) -> None:
+    """They were restored after the first pass, and have given its id to the second."""
+    checked, sessions = Checked(tmp_path, [b"/passes", b"/passes", b"/orders", b"/orders"]), SessionTable()
+    checked.shop.forgets = ("last_id",)
+    sessions.store(2, command(2), Outcome(200, b"Expires: 0\r\n", b"1"))
+    export = json.dumps({"likes": 0, "orders": [{"id": 2, "what": "3"}], "used": []}).encode()
+    report = await checked.report(end=made(checked.store, 3, export, sessions.dump()))
+    assert (report.result, report.difference) == ("unlike_log", None)
+    assert "the export forgets state" in report.why
