@@ -12,7 +12,7 @@ from tests.replica.parts import TinyService
 
 from outlive import limits
 from outlive.protocols.fields import HttpLimits
-from outlive.replica import majority
+from outlive.replica import calls, majority
 from outlive.replica.rulings import Rulings
 from outlive.replica.upstream import Upstream
 
@@ -84,3 +84,9 @@ def drilled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Drilled:
     for name in ("SWEEP_SECONDS", "TICK_SECONDS", "BACKOFF_SECONDS_MIN", "CLOCK_STEP_SECONDS"):
         monkeypatch.setattr(limits, name, 0.005)
     return Drilled(tmp_path)
+
+
+@pytest.fixture(autouse=True)
+def no_late_hang_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A stall of a busy machine would turn a prompt hang-up into the server's timeout."""
+    monkeypatch.setattr(calls, "SERVER_TIMEOUT_SECONDS_MIN", 60)

@@ -63,7 +63,7 @@ GONE_HINT = (
     " see docs/membership.md; --fresh drops all data"
 )
 UNLIKE_HINT = (
-    "if state was lost, as by a SIGTERM to the service or a deleted file, run the last version with --trust log; to"
+    "if a SIGTERM to the service or a deleted file has cost state, run the last version with --trust log; to"
     " keep what a read, a timer or another environment has put there, add --trust snapshot; if it means nothing, name"
     " it with --snapshot-ignore"
 )

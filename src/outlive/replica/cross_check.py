@@ -52,7 +52,7 @@ WEEDING_SECONDS_MAX = 8.0
 """Probes without an answer must not use up the time of the whole check."""
 NEITHER_IS_WHOLE = (
     "%s (the export forgets state, so mend it: a restore changes %s; but a replay answers %s otherwise than clients"
-    " were told: the snapshot keeps those answers, and only the log what is forgotten)"
+    " were told: --trust snapshot keeps those answers, and --trust log what is forgotten)"
 )
 _FOR_THE_WRITE = re.compile(rb"^(?:content-[\w-]+|if(?:-[\w-]+)?|range|prefer):.*\n", re.IGNORECASE | re.MULTILINE)
 """With a write's conditions, a probe would get 304 or 412 whatever the service holds."""
@@ -143,17 +143,20 @@ class _Check(NamedTuple):
             await self.stand_in.carry_on(self.end)
         straight, probes = await self._without_failures(wanted)
         if lost := await self._changed_by(restarts, straight, probes):
-            return self._report_loss(lost, straight)
+            return await self._report_loss(lost, straight)
         if self.stand_in.between(straight.state, self.end) and (unlike := await self.unlike_log()):
             return DrillReport("unlike_log", unlike)
         untried = [*self._went_otherwise(straight).values(), *(head for head in wanted if head not in probes)]
         return DrillReport("passed", summary([place_of(head, "") for head in untried], str))
 
-    def _report_loss(self, lost: Difference, straight: Replay) -> DrillReport:
+    async def _report_loss(self, lost: Difference, straight: Replay) -> DrillReport:
         """The copies go back to the log for that. Not unasked if they have answered writes without the lost state."""
         wrong = self.stand_in.misexecuted(straight, self.living, self.log)
-        if wrong and (place := self.stand_in.between(straight.state, self.end)):
-            return DrillReport("unlike_log", NEITHER_IS_WHOLE % (place, lost, wrong[min(wrong)].where))
+        if wrong and (places := self.stand_in.all_between(straight.state, self.end)):
+            again, _ = await self._straight(straight.left_out, ())
+            by_chance = {place.where for place in self.stand_in.all_between(straight.state, again.state)}
+            if place := next((place for place in places if place.where not in by_chance), None):
+                return DrillReport("unlike_log", NEITHER_IS_WHOLE % (place, lost, wrong[min(wrong)].where))
         return not_taken_back(lost)
 
     def _middle(self) -> Index:
