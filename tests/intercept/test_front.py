@@ -315,9 +315,10 @@ async def test_a_503_of_the_service_does_not_end_the_connection(door: Door) -> N
 # --- what is answered here -------------------------------------------------------------------------------------------
 
 
-async def test_a_stored_outcome_can_be_asked_for(door: Door) -> None:
+@pytest.mark.parametrize("query", [b"", b"?_=1"])
+async def test_a_stored_outcome_can_be_asked_for(door: Door, query: bytes) -> None:
     door.replica.outcomes[ID] = Reply(Outcome(201, b"", b"secret"), 41, ID)
-    answer = await ask(door, b"GET /.well-known/outlive/outcomes/" + ID.hex().encode())
+    answer = await ask(door, b"GET /.well-known/outlive/outcomes/" + ID.hex().encode() + query)
     assert answer.status == 200
     assert json.loads(answer.body) == {"request_id": ID.hex(), "index": 41, "status": 201}
     assert door.replica.calls == []

@@ -195,7 +195,7 @@ class Front:
         if request.method not in (b"GET", b"HEAD"):
             refusal = problem(405, "method_not_allowed", "The method is not allowed", "Outcomes can only be read.")
             return Outcome(405, b"Allow: GET, HEAD\r\n" + refusal.head, refusal.body)
-        digits = request.target.removeprefix(OUTCOMES_PATH)
+        digits = request.target.partition(b"?")[0].removeprefix(OUTCOMES_PATH)
         reply = self._desk.outcome(bytes.fromhex(digits.decode())) if _REQUEST_ID.fullmatch(digits) else None
         if reply is None:
             hint = "It was never executed here, is not executed yet, or its outcome is no longer stored."
