@@ -5,14 +5,16 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from tests.storage.made import CLUSTER, made
 
 from outlive.replica.difference import Difference
 from outlive.replica.drill_verdict import DrillReport
-from outlive.replica.misread import KeptMisread, Misread
+from outlive.replica.misread import KeptMisread, Misread, found_with
 from outlive.replica.read_back import ReadBack
 from outlive.replica.samples import ANSWER, NO_ANSWER
+from outlive.storage.manifest import Sample
 from outlive.storage.snapshots import SnapshotStore
 
 WRONG = Misread("one", Difference("GET /notes/1", ANSWER, ""))
@@ -32,7 +34,6 @@ def test_a_new_version_doubts_the_snapshots_of_the_old_one_and_not_its_own(tmp_p
     KeptMisread(file, "two", []).learn(other)
     mended = KeptMisread(file, "three", [])
     assert [mended.against(version) for version in ("one", "two", "three")] == [WRONG, other, None]
-    assert mended.last == other
 
 
 @pytest.mark.parametrize(("taken_by", "blamed"), [("one", "this snapshot, or"), ("zero", "the version that runs")])
@@ -50,3 +51,12 @@ def test_a_read_without_an_answer_does_not_count(tmp_path: Path) -> None:
     kept = KeptMisread(tmp_path / "misread.json", "one", [])
     kept.learn(Misread("one", Difference("GET /notes/1", NO_ANSWER, "")))
     assert kept.found is None
+
+
+@pytest.mark.parametrize("is_sample", [True, False])
+def test_only_a_read_that_a_client_has_sent_is_kept_for_the_next_version(tmp_path: Path, is_sample: bool) -> None:
+    file, head = tmp_path / "misread.json", b"GET /notes/%d?all HTTP/1.1\r\nCookie: me\r\n" % is_sample
+    snapshot = made(SnapshotStore(tmp_path / "snapshots", CLUSTER), 1, version="one")
+    snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=(Sample(head, b""),))
+    KeptMisread(file, "one", []).learn(found_with(snapshot, WRONG.read))
+    assert KeptMisread(file, "two", []).last_head == (head if is_sample else b"")

@@ -13,7 +13,6 @@ from tests.replica.parts import Request, TinyService, http
 from tests.storage.made import CLUSTER, made
 
 from outlive import limits
-from outlive.replica.difference import Difference
 from outlive.replica.samples import ANSWER, KEY_ORDER, NO_ANSWER, Samples
 from outlive.storage.manifest import HASH_BYTES, Sample
 from outlive.storage.snapshots import SnapshotStore
@@ -164,12 +163,11 @@ async def test_an_answer_that_breaks_off_is_no_wrong_one(pages: Pages, tmp_path:
     assert str(await asyncio.to_thread(samples.differing, snapshot)) == f"GET /all, {NO_ANSWER}"
 
 
-@pytest.mark.parametrize(("where", "asked"), [("GET /tags", True), ("POST /tags", False), ("/tags", False)])
-async def test_a_read_that_has_shown_a_loss_is_not_pushed_out(pages: Pages, where: str, asked: bool) -> None:
+async def test_a_read_that_has_shown_a_loss_is_not_pushed_out(pages: Pages) -> None:
     samples = Samples(pages.address)
-    samples.pin(Difference(where, ANSWER, ""))
+    samples.pin(get("/tags").head)
     found, pages.page = pages.page, http(b"", 404)  # early in the replay
     assert not await asyncio.to_thread(samples.take, 1)
     pages.page = found
     samples.hear(get(f"/{number}").head for number in range(limits.SAMPLES_MAX))
-    assert (b"/tags" in (await asyncio.to_thread(samples.take, 1))[0].head) is asked
+    assert (await asyncio.to_thread(samples.take, 1))[0].head == get("/tags").head

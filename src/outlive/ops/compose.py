@@ -320,8 +320,8 @@ def saving(config: SidecarConfig) -> Saving | None:
     stage = drill.stage(config, "read-back")  # one of its own, for a copy may restart during a drill
     kept = misread.KeptMisread(Path(config.data_dir) / misread.FILE_NAME, config.version, config.snapshot.ignore)
     read_back = None if stage is None else ReadBack(state, samples(config), stage, config.version, kept)
-    if read_back is not None and kept.last is not None:
-        read_back.samples.pin(kept.last.read)
+    if read_back is not None and kept.last_head:
+        read_back.samples.pin(kept.last_head)
     return Saving(store, state, schedule, drill.stage(config, "drill"), read_back, config.version, _grace(config))
 
 

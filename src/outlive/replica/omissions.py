@@ -92,7 +92,7 @@ class Omissions:
 
         agreed                      here                   it is left out
         anything                    the same               no, and an earlier accident is forgotten
-        anything                    forgotten, or none     no: nothing was seen
+        anything                    forgotten, or unsent   no: nothing was seen
         5xx                         success                yes
         5xx                         4xx                    the second time
         503                         another 5xx            the second time

@@ -440,7 +440,7 @@ class Recovery:
                     self.on_single_use()
                 return failed.why
             if failed.fate is Fate.DROPPED_LATE and self._could_pass_as_failure():
-                self._try_late_drop_again()
+                self._suspect_late_drop()
                 return failed.why
             # The service got just this call, and lives. So that is its answer.
             log.warning("bad answer recorded as 502", index=self._applier.current_index, why=failed.why)
@@ -451,7 +451,7 @@ class Recovery:
         agreement, index = self._majority.agreement, self._applier.current_index
         return index > agreement.agreed or agreement.has_server_error(index)
 
-    def _try_late_drop_again(self) -> None:
+    def _suspect_late_drop(self) -> None:
         """The handler may have succeeded. As a failure it would keep its effect here, and lose it in a replay."""
         agreement, index = self._majority.agreement, self._applier.current_index
         if status := agreement.server_errors(index, index).get(index):

@@ -88,14 +88,9 @@ class Samples:
         for sample in snapshot.manifest.samples:
             _keep(self._recent, sample.head)
 
-    def pin(self, read: Difference) -> None:
-        """Keep sampling a read that has shown lost state, even if no client sends it again: the mend may be wrong.
-
-        Only its path is known, so one that needs a login or a query tells nothing.
-        """
-        if re.fullmatch(r"GET /[!-~]*", read.where):
-            head = f"{read.where} HTTP/1.1\r\nHost: localhost\r\n".encode()
-            self._pinned = {_line(head): head}
+    def pin(self, head: bytes) -> None:
+        """Keep sampling a read that has shown lost state, even if no client sends it again: the mend may be wrong."""
+        self._pinned = {_line(head): head}
 
     def take(self, index: Index) -> tuple[Sample, ...]:
         """Return the reads that the service, which rests at `index`, answers the same twice. Blocks."""

@@ -6,6 +6,7 @@ from a replay is for `drill_verdict`, `cross_check` and `read_back` to say.
 It differs from a living copy in this:
 
     it has no peers         it is held only to its own earlier answers. A 503 soon after its start still has it rebuilt
+    nothing gets agreed     so a command that fails its trial is never set aside, and the stand-in gets no further
     it waits at the end     and at each restart, as for a checkpoint (`_stop_at`)
     it has far more time    `ops/stand_in.py` raises four `limits` for its whole process, and mostly turns fsync off
 
