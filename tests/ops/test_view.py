@@ -293,3 +293,8 @@ def test_a_warning_from_before_the_start_is_not_repeated() -> None:
 def test_a_failure_that_a_replay_has_left_out_is_named() -> None:
     (line,) = view.doubts([READY | {"first_left_out": 0}, READY | {"name": "r2", "first_left_out": 7}])
     assert line.startswith("a replay at r2 left out command 7")
+
+
+def test_a_crash_loop_shows_while_the_copy_is_ready_in_between() -> None:
+    (line,) = view.doubts([READY, READY | {"name": "r2", "keeps_restarting": True}])
+    assert "the service at r2 keeps being restarted" in line

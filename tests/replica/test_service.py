@@ -218,8 +218,10 @@ async def test_a_crash_loop_slows_down_and_a_long_life_is_forgiven(
     monkeypatch.setattr(asyncio, "sleep", note)
     for _ in range(4):
         await child.start_fresh()
+    assert child.keeps_restarting
     child.reset_backoff()
     await child.start_fresh()
+    assert not child.keeps_restarting
     monkeypatch.setattr(limits, "BACKOFF_RESET_SECONDS", 0.0)
     await child.start_fresh()
     assert [seconds for seconds in waited if seconds != LOOK_SECONDS] == [0.011, 0.022, 0.044, 0.044, 0.011, 0.011]

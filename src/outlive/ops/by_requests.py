@@ -121,6 +121,7 @@ class ByRequests:
             "answers": self._config.answers,
             "app_pid": copy.service.pid,
             "restarts": copy.service.restarts,
+            "keeps_restarting": isinstance(copy.service, ChildService) and copy.service.keeps_restarting,
             "several_workers": several_workers and self._config.state != "directory",
             "why_not_up": copy.service.why_not_up or copy.recovery.starter.why_not_empty,
             "may_lack": copy.unconfirmed,

@@ -236,6 +236,12 @@ class ChildService:
             self._backoff = min(self._backoff * 2, limits.BACKOFF_SECONDS_MAX)
         self._started_at = asyncio.get_running_loop().time()
 
+    @property
+    def keeps_restarting(self) -> bool:
+        """Whether several lives in a row were short, and the present one has yet to last longer."""
+        age = asyncio.get_running_loop().time() - (self._started_at or 0.0)
+        return self._backoff >= limits.BACKOFF_SECONDS_MAX and age <= limits.BACKOFF_RESET_SECONDS
+
     def reset_backoff(self) -> None:
         """Have the next start come after the shortest pause."""
         self._backoff = limits.BACKOFF_SECONDS_MIN
