@@ -427,3 +427,8 @@ def read_by_h11(data: bytes, method: bytes) -> tuple[int, bytes]:
             case h11.Data():
                 body += event.data
     return status, body
+
+
+def test_a_slow_handler_may_tell_of_its_progress_ten_times_a_second_for_a_minute() -> None:
+    progress = answer(line=b"HTTP/1.1 102 Processing") * 600
+    assert read(progress + answer(b"Content-Length: 0")) == Outcome(200, b"", b"")
