@@ -461,6 +461,19 @@ async def test_copies_do_not_go_back_to_a_log_that_changes_the_ids_they_gave_out
     checked.shop.forgets = ("last_id",)
     sessions.store(2, command(2), Outcome(200, b"Expires: 0\r\n", b"1"))
     export = json.dumps({"likes": 0, "orders": [{"id": 2, "what": "3"}], "used": []}).encode()
-    report = await checked.report(end=made(checked.store, 3, export, sessions.dump()))
+    end = made(checked.store, 3, export, sessions.dump())
+    report = await checked.report(end=end)
     assert (report.result, report.difference) == ("unlike_log", None)
     assert "the export forgets state" in report.why
+
+    last_life, serve = 2 * len(checked.process.lives), checked.shop.serve
+
+    async def fail_in_last_replay(request: Request, writer: asyncio.StreamWriter) -> None:
+        if len(checked.process.lives) == last_life and request.line.startswith("GET /snapshot"):
+            writer.write(http(b"", 500))
+        else:
+            await serve(request, writer)
+
+    checked.shop.answer = fail_in_last_replay
+    assert await checked.report(end=end) == report, "a proven loss does not become unclear"
+    assert len(checked.process.lives) == last_life

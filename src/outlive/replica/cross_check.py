@@ -153,11 +153,18 @@ class _Check(NamedTuple):
         """The copies go back to the log for that. Not unasked if they have answered writes without the lost state."""
         wrong = self.stand_in.misexecuted(straight, self.living, self.log)
         if wrong and (places := self.stand_in.all_between(straight.state, self.end)):
-            again, _ = await self._straight(straight.left_out, ())
-            by_chance = {place.where for place in self.stand_in.all_between(straight.state, again.state)}
-            if place := next((place for place in places if place.where not in by_chance), None):
-                return DrillReport("unlike_log", NEITHER_IS_WHOLE % (place, lost, wrong[min(wrong)].where))
+            with contextlib.suppress(OutliveError, OSError):  # the loss is proven, so all places count then
+                by_chance = {place.where for place in await self._varying_places(straight)}
+                places = [place for place in places if place.where not in by_chance]
+            if places:
+                return DrillReport("unlike_log", NEITHER_IS_WHOLE % (places[0], lost, wrong[min(wrong)].where))
         return not_taken_back(lost)
+
+    async def _varying_places(self, replay: Replay) -> list[Difference]:
+        """Return where the same replay comes to another state, once the clock has moved on."""
+        await asyncio.sleep(limits.CLOCK_STEP_SECONDS)
+        again = await self.stand_in.carry_on(self.start, self.log, self.end, replay.left_out)
+        return self.stand_in.all_between(replay.state, again.state)
 
     def _middle(self) -> Index:
         """Return the index after which the second half of the batches with a successful write begins; else 0."""
@@ -177,10 +184,8 @@ class _Check(NamedTuple):
             return ""
         if stand_in.misexecuted(replay, living, log):
             raise Misbehaviour(f"it differs in {places[0]}, but the replay also gave other answers than the copies")
-        await asyncio.sleep(limits.CLOCK_STEP_SECONDS)
-        again, restored = await replay_without(replay.left_out), await stand_in.carry_on(end)
-        by_chance = {*map(str, stand_in.all_between(replay.state, again.state))}
-        lasting = stand_in.all_between(replay.state, restored.state)
+        by_chance = {*map(str, await self._varying_places(replay))}
+        lasting = stand_in.all_between(replay.state, (await stand_in.carry_on(end)).state)
         places = [place for place in places if str(place) not in by_chance]
         if not places or {*map(str, lasting)} <= by_chance:
             return ""
