@@ -194,7 +194,7 @@ async def test_the_servers_own_timeout_is_no_answer_to_compare(
 
     monkeypatch.setattr(calls, "SERVER_TIMEOUT_SECONDS_MIN", 0)
     monkeypatch.setattr(limits, "REST_SECONDS", 0.01)
-    monkeypatch.setattr(limits, "DRILL_SILENCE_SECONDS_MAX", 30 if result == "passed" else 5)
     drilled.service.answer = hang_up_at_first
     report = await drilled.report(ALL)
     assert (report.result, report.difference, troubles) == (result, None, [])
+    assert report.why.endswith(f"hangs up at command {START + 1}") == (result == "failed")

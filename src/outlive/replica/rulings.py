@@ -248,7 +248,7 @@ class Rulings:
         if self._held.at != index:
             self._held = _Since(index, self._loop.time())
             log.warning("standing before a command", index=index)
-        if index in self._mine or index in self._cannot_report:
+        if self.awaits_ruling(index):
             return False
         if self._loop.time() - self._held.began_at < limits.REST_SECONDS:
             return False  # if it ends now, this command is not to blame
@@ -260,13 +260,17 @@ class Rulings:
 
     def is_due_for_trial(self, index: Index) -> bool:
         """Say whether it is this copy's turn to try a suspect. Its service gets no reads meanwhile."""
-        if index not in self._suspects or index in self._mine or index in self._cannot_report:
+        if index not in self._suspects or self.awaits_ruling(index):
             return False
         return self._is_my_turn(index) or self._agreement.is_peer_past(index)
 
     def is_in_question(self, index: Index) -> bool:
         """Say whether a command is a suspect, or has a disputed answer. Then it has to go to the service alone."""
-        return index in self._suspects or index in self._mine or index in self._cannot_report
+        return index in self._suspects or self.awaits_ruling(index)
+
+    def awaits_ruling(self, index: Index) -> bool:
+        """Say whether this copy has stopped trying a command. Only peers or an operator can move it now."""
+        return index in self._mine or index in self._cannot_report
 
     @property
     def is_deciding(self) -> bool:

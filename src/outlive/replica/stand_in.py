@@ -6,7 +6,7 @@ from a replay is for `drill_verdict`, `cross_check` and `read_back` to say.
 It differs from a living copy in this:
 
     it has no peers         it is held only to its own earlier answers. A 503 soon after its start still has it rebuilt
-    nothing gets agreed     so a command that fails its trial is never set aside, and the stand-in gets no further
+    nothing gets agreed     so a command that fails its trial is never set aside, and the stand-in is given up
     it waits at the end     and at each restart, as for a checkpoint (`_stop_at`)
     it has far more time    `ops/stand_in.py` raises four `limits` for its whole process, and mostly turns fsync off
 
@@ -309,6 +309,8 @@ class StandIn:
                 running.result()
             if restorer.failure:
                 raise NotRestored(restorer.failure)
+            if applier.majority.rulings.awaits_ruling(stuck := applier.applied + 1):
+                raise Misbehaviour(f"a second copy of the service ends, hangs or hangs up at command {stuck}")
             if applier.applied > furthest:
                 furthest, since = applier.applied, loop.time()
             if loop.time() - since > limits.DRILL_SILENCE_SECONDS_MAX:
