@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import pytest
 from tests.e2e.harness import Cluster, PersistentClient, eventually
-from tests.services.harness import Services, kill_in_turn, node_modules, refused, states
+from tests.services.harness import Services, kill_in_turn, node_modules, rebuild, refused, states
 
 NOTES = 400
 """Of 1 kB each: four times what Express takes in one body."""
@@ -29,6 +30,19 @@ def test_a_snapshot_that_can_not_be_restored_costs_nothing(services: Services) -
     notes.kill_everything()
     again = services.start(command, *options, project=project)
     assert states(again, "/notes") == [truth] * 3
+
+
+@pytest.mark.slow
+def test_a_write_that_outlasts_the_servers_own_timeout_is_kept_once(services: Services, tmp_path: Path) -> None:
+    """As a failure it would stay in the living copies, and be left out of each replay."""
+    project = services.project("node/notes.js")
+    (project / "node_modules").symlink_to(node_modules())
+    notes, note = services.start(("node", "notes.js"), project=project), {"archive": str(tmp_path)}
+    with PersistentClient(notes.urls()) as client:
+        assert client.write("/archive", note).status == 201
+    notes.wait_ready(60)
+    rebuild(notes)
+    assert states(notes, "/notes") == [[note]] * 3
 
 
 @pytest.mark.timeout(400)

@@ -2,6 +2,7 @@
 //
 //     node notes.js
 
+const fs = require('fs')
 const express = require('express')
 
 const app = express()
@@ -16,6 +17,15 @@ app.get('/notes', (request, response) => {
 app.post('/notes', (request, response) => {
   notes.push(request.body)
   response.status(201).json({ count: notes.length })
+})
+
+// The archive is slow the first time that a copy needs it. The server hangs up meanwhile, and the note is still kept.
+app.post('/archive', (request, response) => {
+  const warm = `${request.body.archive}/${process.env.PORT}`
+  const waitMs = fs.existsSync(warm) ? 0 : 1300
+  fs.writeFileSync(warm, '')
+  request.setTimeout(1200)
+  setTimeout(() => response.status(201).json({ count: notes.push(request.body) }), waitMs)
 })
 
 app.get('/snapshot', (request, response) => {
