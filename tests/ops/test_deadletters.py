@@ -40,6 +40,7 @@ NOTHING = {
     "had_failed": False,
     "writes_refused": None,
     "blocking_letter": 0,
+    "copies_differ": False,
     "snapshots_suspected": False,
 }
 
@@ -230,7 +231,8 @@ async def test_writes_go_on_once_the_letter_is_dropped_that_stands_for_a_differe
     desk.copy.majority.rulings.tell(Unrepeatable(ME, executed, b"POST /orders HTTP/1.1", "the body"))
     await until(lambda: desk.letters.summary()["dead_letters"])
     why = "The copies of the service differ after POST /orders: the body"
-    assert desk.letters.summary() == NOTHING | {"dead_letters": 1, "writes_refused": why, "blocking_letter": executed}
+    halted = {"dead_letters": 1, "writes_refused": why, "blocking_letter": executed, "copies_differ": True}
+    assert desk.letters.summary() == NOTHING | halted
     assert (await desk.submit(HARMLESS)).outcome.status == 503
     assert (await desk.ask(f"POST /deadletters/{executed}/retry"))[1]["code"] == "executed", "once is enough"
     assert (await desk.ask(f"POST /deadletters/{executed}/drop"))[0] == 200

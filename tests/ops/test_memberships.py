@@ -10,7 +10,7 @@ from tests.ops.conftest import Outlive
 from tests.ops.running import Running, all_in
 
 from outlive.errors import Misuse
-from outlive.ops.memberships import Supervised, Unsupervised, refuse_if_needed
+from outlive.ops.memberships import Supervised, Unsupervised, refuse_if_needed, why_not_ready
 
 PICKED = "127.0.0.1:1"
 """Where nobody listens: a newcomer that is never started."""
@@ -92,3 +92,10 @@ def test_a_replica_is_needed_if_writes_would_wait_for_a_service(states: str) -> 
 )
 def test_a_replica_is_not_needed_otherwise(states: str, answers: str | None) -> None:
     refuse_if_needed("r1", rows(states, answers))
+
+
+def test_a_newcomer_that_is_not_ready_says_why() -> None:
+    assert why_not_ready({"state": "ready", "why_rebuilt": "old news"}) == ""
+    assert why_not_ready({"state": "replaying", "why_rebuilt": ""}) == "it is replaying"
+    assert why_not_ready({"state": "down", "why_rebuilt": "command 3: body"}) == "it is rebuilt: command 3: body"
+    assert why_not_ready({"state": "starting", "why_not_up": "exit 1"}) == "its service does not come up: exit 1"

@@ -351,7 +351,7 @@ async def test_the_last_one_stands_for_the_whole_log(copy: Copy, monkeypatch: py
     copy.deliver(14)
     with capture_logs() as logs:
         await copy.checkpoints.take_last(lambda: True)
-    assert [(one["event"], one["index"]) for one in logs] == [("the last snapshot holds all writes", 13)]
+    assert [(one["event"], one["index"]) for one in logs] == [("the last snapshot was taken after all writes", 13)]
     assert (copy.applier.applied, copy.store.held[0].index) == (13, 13), "what comes later is for the next start"
     assert copy.checkpoints.statistics().taken == 2
 

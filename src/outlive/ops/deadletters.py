@@ -76,6 +76,7 @@ class DeadLetters:
             "had_failed": self._applier.majority.agreement.has_server_error(self._awaits_operator),
             "writes_refused": None if halt is None else halt.why,
             "blocking_letter": 0 if halt is None else halt.index,
+            "copies_differ": self._rulings.halts.copies_differ,
             "snapshots_suspected": self._rulings.halts.snapshots_suspected,
         }
 

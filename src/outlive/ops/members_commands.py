@@ -176,10 +176,10 @@ def _named(cluster: Cluster, replica: str) -> str:
 
 def _wait_vote(cluster: Cluster, newcomer: str, next_step: str = "") -> None:
     deadline = time.monotonic() + VOTE_SECONDS_MAX
-    while newcomer not in voters(cluster.members()) or not cluster.serves(newcomer):
+    while (why := cluster.why_not_serving(newcomer)) or newcomer not in voters(cluster.members()):
         if time.monotonic() > deadline:
             hint = f"see how it does with `outlive status` and `outlive members list`{next_step}"
-            raise NetworkRefused(f"{newcomer} is still catching up", hint)
+            raise NetworkRefused(f"{newcomer} takes no clients yet: {why or 'it is still catching up'}", hint)
         time.sleep(PAUSE_SECONDS)
 
 

@@ -41,6 +41,15 @@ def refuse_if_needed(name: str, rows: list[dict[str, Any]]) -> None:
         raise Misuse(what, f"wait for that, or first replace or remove {lacking}; nothing was removed")
 
 
+def why_not_ready(row: dict[str, Any]) -> str:
+    """Say what keeps the replica with this row of /status from clients; nothing if it is ready."""
+    if row["state"] == "ready":
+        return ""
+    if why := row.get("why_not_up"):
+        return f"its service does not come up: {why}"
+    return f"it is rebuilt: {why}" if (why := row.get("why_rebuilt")) else f"it is {row['state']}"
+
+
 class Cluster(Protocol):
     """A cluster whose membership can be seen and changed. Each raises as `client.ask` does."""
 
@@ -52,8 +61,8 @@ class Cluster(Protocol):
         """Have a replica come, and return its name."""
         ...
 
-    def serves(self, name: str) -> bool:
-        """Say whether a replica takes clients, as far as that is known here."""
+    def why_not_serving(self, name: str) -> str:
+        """Say why a replica takes no clients; nothing if it does, as far as that is known here."""
         ...
 
     def remove(self, name: str) -> dict[str, Any]:
@@ -75,9 +84,10 @@ class Supervised:
         """See Cluster."""
         return str(self._change("/members")["name"])
 
-    def serves(self, name: str) -> bool:
+    def why_not_serving(self, name: str) -> str:
         """See Cluster."""
-        return any(row["name"] == name and row["state"] == "ready" for row in ask(self._info, "/status")["replicas"])
+        rows = (row for row in ask(self._info, "/status")["replicas"] if row["name"] == name)
+        return why_not_ready(next(rows, {"state": "gone"}))
 
     def remove(self, name: str) -> dict[str, Any]:
         """See Cluster."""
@@ -107,9 +117,9 @@ class Unsupervised:
         self._change({"add": {"replica": replica, "address": self._address}})
         return f"r{replica}"
 
-    def serves(self, name: str) -> bool:
+    def why_not_serving(self, name: str) -> str:
         """See Cluster. Whoever keeps the newcomer has to see to that: its admin listener is not known here."""
-        return True
+        return ""
 
     def remove(self, name: str) -> dict[str, Any]:
         """See Cluster."""

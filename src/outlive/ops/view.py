@@ -206,7 +206,8 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     """What an operator has to see to, each in a line."""
     refused = {row["writes_refused"]: None for row in rows if row.get("writes_refused")}
     lines = [f"writes are refused: {why}" for why in refused]
-    if refused and any(row.get("replays_other_version") for row in rows) and not snapshots_may_lack_state(rows):
+    may_be_new_code = any(row.get("replays_other_version") and row.get("copies_differ") for row in rows)
+    if refused and may_be_new_code and not snapshots_may_lack_state(rows):
         lines.append(AFTER_KEEP_LOG)
     lines += [f"{row['name']} can't go on: {_obstacle(row, rows)}" for row in rows if row.get("undecided")]
     for row in rows:

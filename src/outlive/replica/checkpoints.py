@@ -180,7 +180,7 @@ class Checkpoints:
             if self._task is not None:
                 await self._task
         if self.has_snapshot_at(applied):
-            log.info("the last snapshot holds all writes", index=applied)
+            log.info("the last snapshot was taken after all writes", index=applied)
 
     def give_up_last(self) -> None:
         """Learn that the time for the last one has run out."""
