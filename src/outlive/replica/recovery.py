@@ -13,7 +13,7 @@ Six parts keep count of cycles that come to nothing:
     `Inquest`       ends soon after the same commands
     `Restorer`      starts from one snapshot; it begins anew wherever `_reset_restore_counts` is called
     `_outvoted_at`  the one restart that a `contract` copy gets on its own files, before they are emptied
-    the service     the pause before its next start; it does not grow after `_blame_request`
+    the service     the pause before its next start; it does not grow after `_reset_penalties`
 
 Readiness also ends while the copy lags too far behind, so that clients are not made to wait for it; the cluster does
 not wait. A copy that differs is `lagging`, too, during the scan before its rebuild (see `agreement`).
@@ -284,7 +284,7 @@ class Recovery:
         if self.recheck is not None and self.recheck.take(trouble):
             return f"{trouble.command}: {trouble.why}; {NEWEST_IS_NEXT}"
         if trouble.blame == "request":
-            self._blame_request()
+            self._reset_penalties()
         elif trouble.status == 503 and self._rebuilds.pause < limits.LOADING_SECONDS_MAX:
             # Or a sound snapshot is given up before the service had its time to load. A 500 may come of the snapshot.
             self._reset_restore_counts()
@@ -300,7 +300,7 @@ class Recovery:
             self._reset_restore_counts()
             if self._inquest.has_sent_dummy:
                 self._applier.stop()
-                self._blame_request()
+                self._reset_penalties()
                 return "Outlive has sent it a test request, to learn what ends it"
         self._applier.advance()
         while True:
@@ -456,7 +456,7 @@ class Recovery:
         agreement, index = self._majority.agreement, self._applier.current_index
         if status := agreement.server_errors(index, index).get(index):
             agreement.omissions.note_no_answer(index, status)
-            self._blame_request()
+            self._reset_penalties()
         self._distrust_index()
         self._suspect("ended")
 
@@ -525,7 +525,7 @@ class Recovery:
         if first <= self._majority.agreement.agreed:
             self._agreed_got_no_answer(first, last, alone=alone)
         elif self._majority.loading.has_served:  # else its snapshot or its start may make it end at any request
-            self._blame_request()
+            self._reset_penalties()
         self._look_into(Interrupted(first, last, cause, alone))
 
     def _look_into(self, calls: Interrupted) -> None:
@@ -541,12 +541,12 @@ class Recovery:
         """
         agreement = self._majority.agreement
         if agreement.scanning:
-            self._blame_request()
+            self._reset_penalties()
         elif first == last and agreement.said_503(first) and alone:
             agreement.omissions.note_no_answer(first, 503)
-            self._blame_request()
+            self._reset_penalties()
 
-    def _blame_request(self) -> None:
+    def _reset_penalties(self) -> None:
         """Hold this rebuild against neither snapshot nor service. A few such requests in a row would cost ever more."""
         self._reset_restore_counts()
         self._service.reset_backoff()
@@ -558,7 +558,7 @@ class Recovery:
         An end during a scan tells nothing: the service was in a state that no living copy had.
         """
         if self._majority.agreement.scanning:
-            self._blame_request()
+            self._reset_penalties()
         elif self._applier.current_index <= self._majority.agreement.agreed:
             self._inquest.service_ended()
             self.on_service_failed()
