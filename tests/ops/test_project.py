@@ -78,7 +78,7 @@ def test_what_decides_how_the_service_behaves_has_a_digest(project: Path) -> Non
     write(project, ".env", ".idea/workspace.xml", "web/.next/build", "node_modules/express/index.js")
     write(project, ".app.py.swp", "app.py~", "data/#notes#", ".#app.py", "data/.DS_Store")
     before = Project(project, large=False).copy(project.parent / "copy")
-    assert before.keys() == {".env", "app.py", "data/todo.db"}
+    assert before.keys() == {".env", "app.py", "data/todo.db", "web/"}
     (project / "app.py").write_text("other")
     after = Project(project, large=False).copy(project.parent / "copy")
     assert {name for name in after if after[name] != before[name]} == {"app.py"}
@@ -451,3 +451,17 @@ def test_a_neighbour_whose_name_starts_like_the_projects_stays_outside(tmp_path:
         directory.mkdir()
     assert moved(f"--seed={beside}/seed", root, "/place") == f"--seed={beside}/seed"
     assert moved(f"cp -r {root} data", root, "/place") == "cp -r /place data"
+
+
+@pytest.mark.parametrize("hidden", [".build@2", ".v1.0+7", ".my build"])
+def test_a_hidden_directory_that_the_command_names_may_have_any_name(tmp_path: Path, hidden: str) -> None:
+    (built := tmp_path / "shop" / hidden).mkdir(parents=True)
+    (built / "app.js").touch()
+    digests = Project(built.parent, large=False).copy(tmp_path / "copy", ["node", f"{hidden}/app.js"])
+    assert [*digests] == [f"{hidden}/app.js"]
+
+
+def test_a_directory_counts_as_empty_if_nothing_in_it_is_compared(tmp_path: Path) -> None:
+    (tmp_path / "shop/mail/inbox/.drafts").mkdir(parents=True)
+    (tmp_path / "shop/mail/inbox/.DS_Store").touch()
+    assert Project(tmp_path / "shop", large=False).copy(tmp_path / "copy") == {"mail/inbox/": "empty"}

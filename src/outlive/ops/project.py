@@ -48,8 +48,8 @@ EXPANDED = r"""(?:\$\w+|\w}|\))["']?|~"""
 """The end of a placeholder, or of what a shell expands. A slash after that goes on with another path."""
 NOT_COMPARED = re.compile(r"(?:^|/)(?:\.[^/]*/|(?:[^/]+~|#[^/]+#|\.#[^/]+|\.[^/]+\.sw[o-p]|\.DS_Store)$)")
 """Found in the name of what lies in a hidden directory, and of an editor's backup, lock or swap file."""
-HIDDEN_NAME = re.compile(r"(?:(?<![\w.-])|(?<= -\w))\.[\w.-]+")
-"""Also as the value of a short option, as in `perl -I.build`."""
+AS_A_NAME = r"(?:(?<![\w.-])|(?<= -\w))%s(?![\w.-])"
+"""Finds a name in a command. Also as the value of a short option, as in `perl -I.build`."""
 LEFT_OUT = re.compile(rf"\.git|{CACHE.pattern}")
 
 PACKAGES = "lib/python*/*-packages/*"
@@ -125,24 +125,25 @@ class Project:
         digests, directories = {}, []
         try:
             for name, source, link in self._parts:
+                is_library = not LINKED.isdisjoint(Path(name).parts)
                 if link is not None:
                     (to / name).symlink_to(link)
-                    if LINKED.isdisjoint(Path(name).parts) and source != self._files:  # as in current -> releases/2
+                    if not is_library and source != self._files:  # as in current -> releases/2
                         digests[_shown(name)] = f"link to {_shown(link)}"
                 elif source.is_dir():
                     (to / name).mkdir()
                     directories.append((source, to / name))
+                    if not is_library:  # a service may store only where it finds the directory
+                        digests[f"{_shown(name)}/"] = "empty"
                 else:
                     shutil.copy2(source, to / name)
                     digests[_shown(name)] = _digest(to / name)
             for source, copy in reversed(directories):
-                if not any(copy.iterdir()):  # a service may store only where it finds the directory
-                    digests[f"{_shown(str(copy.relative_to(to)))}/"] = "empty"
                 shutil.copymode(source, copy)  # only now: it may forbid to write there
         except OSError as error:
             raise _unreadable(error) from error
         digests.pop(PROJECT_FILE, None)
-        return _compared(digests, to, command)
+        return _without_parents(_compared(digests, to, command))
 
     def variables(self, ours: Mapping[str, str], place: str, *command: str) -> dict[str, str]:
         """Return what is different in the environment of a copy of the service that runs in `place`."""
@@ -294,9 +295,15 @@ def _compared(digests: Mapping[str, str], copy: Path, command: Sequence[str]) ->
 
 def _named_by(command: Sequence[str], names: Iterable[str]) -> list[str]:
     """Return the hidden directories that the command names, as in `node .output/server/index.mjs`."""
-    named = HIDDEN_NAME.findall(" ".join(command))
-    directories = {parent for name in {*map(os.path.dirname, names)} for parent in (Path(name), *Path(name).parents)}
-    return sorted(f"{directory}/" for directory in directories if directory.name in named)
+    text = _shown(" ".join(command))
+    hidden = (name for name in names if name.endswith("/") and Path(name).name.startswith("."))
+    return sorted(name for name in hidden if re.search(AS_A_NAME % re.escape(Path(name).name), text))
+
+
+def _without_parents(digests: Mapping[str, str]) -> dict[str, str]:
+    """Keep only the directories in which nothing is compared. The others go with what is in them."""
+    parents = {f"{os.path.dirname(name.rstrip('/'))}/" for name in digests}
+    return {name: digest for name, digest in digests.items() if name not in parents}
 
 
 def _is_group(path: Path) -> bool:
