@@ -26,6 +26,7 @@ from outlive.replica.options import CopyOptions
 from outlive.replica.samples import Samples
 from outlive.replica.sessions import SessionTable
 from outlive.replica.stand_in import ALONE, StandIn
+from outlive.storage.manifest import Sample
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Outcome
 
@@ -477,3 +478,13 @@ async def test_copies_do_not_go_back_to_a_log_that_changes_the_ids_they_gave_out
     checked.shop.answer = fail_in_last_replay
     assert await checked.report(end=end) == report, "a proven loss does not become unclear"
     assert len(checked.process.lives) == last_life
+
+
+@pytest.mark.parametrize("sample", [b"", b"GET /orders/2 HTTP/1.1\r\nHost: shop\r\n"], ids=["probe", "sample"])
+async def test_only_a_read_that_a_client_has_sent_may_get_to_a_living_copy(checked: Checked, sample: bytes) -> None:
+    checked.shop.forgets = ("likes",)
+    end = checked.snapshot()
+    end.manifest = msgspec.structs.replace(end.manifest, samples=(Sample(sample, b""),) if sample else ())
+    lost = (await checked.report(end=end)).difference
+    assert lost is not None
+    assert (lost.where, lost.sample) == ("GET /orders/2", sample)

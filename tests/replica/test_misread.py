@@ -5,16 +5,14 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 from tests.storage.made import CLUSTER, made
 
 from outlive.replica.difference import Difference
 from outlive.replica.drill_verdict import DrillReport
-from outlive.replica.misread import KeptMisread, Misread, found_with
+from outlive.replica.misread import KeptMisread, Misread
 from outlive.replica.read_back import ReadBack
-from outlive.replica.samples import ANSWER, NO_ANSWER
-from outlive.storage.manifest import Sample
+from outlive.replica.samples import ANSWER, NO_ANSWER, place_of
 from outlive.storage.snapshots import SnapshotStore
 
 WRONG = Misread("one", Difference("GET /notes/1", ANSWER, ""))
@@ -55,8 +53,6 @@ def test_a_read_without_an_answer_does_not_count(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("is_sample", [True, False])
 def test_only_a_read_that_a_client_has_sent_is_kept_for_the_next_version(tmp_path: Path, is_sample: bool) -> None:
-    file, head = tmp_path / "misread.json", b"GET /notes/%d?all HTTP/1.1\r\nCookie: me\r\n" % is_sample
-    snapshot = made(SnapshotStore(tmp_path / "snapshots", CLUSTER), 1, version="one")
-    snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=(Sample(head, b""),))
-    KeptMisread(file, "one", []).learn(found_with(snapshot, WRONG.read))
+    file, head = tmp_path / "misread.json", b"GET /notes/1?all HTTP/1.1\r\nCookie: me\r\n"
+    KeptMisread(file, "one", []).learn(Misread("one", place_of(head, is_sample=is_sample)))
     assert KeptMisread(file, "two", []).last_head == (head if is_sample else b"")

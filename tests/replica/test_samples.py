@@ -171,3 +171,18 @@ async def test_a_read_that_has_shown_a_loss_is_not_pushed_out(pages: Pages) -> N
     pages.page = found
     samples.hear(get(f"/{number}").head for number in range(limits.SAMPLES_MAX))
     assert (await asyncio.to_thread(samples.take, 1))[0].head == get("/tags").head
+    samples.hear([get("/tags").head + b"Cookie: another user\r\n"])
+    assert (await asyncio.to_thread(samples.take, 1))[0].head == get("/tags").head
+
+
+async def test_the_wrong_read_is_told_from_others_with_its_path(pages: Pages, tmp_path: Path) -> None:
+    async def forget_7(request: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(http(b"null", 200) if "id=7" in request.line else pages.page)
+
+    samples, snapshot = Samples(pages.address), made(SnapshotStore(tmp_path, CLUSTER), 1)
+    samples.hear(get(f"/find?id={number}").head for number in (6, 7, 8))
+    snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=await asyncio.to_thread(samples.take, 1))
+    pages.answer = forget_7
+    wrong = await asyncio.to_thread(samples.differing, snapshot)
+    assert wrong is not None
+    assert (wrong.sample, str(wrong)) == (get("/find?id=7").head, "GET /find, its answer")

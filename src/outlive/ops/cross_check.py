@@ -23,7 +23,7 @@ from outlive.ops import drill
 from outlive.ops.version import Stopped, are_worth_comparing, leaves_state_out, most_alike, newest_holders
 from outlive.replica.drill import WORK
 from outlive.replica.drill_verdict import DrillReport
-from outlive.replica.misread import found_with
+from outlive.replica.misread import Misread
 
 JOB: drill.Job = "cross-check"
 SECONDS_MAX = 30.0
@@ -76,7 +76,7 @@ def check_snapshots(
     if report.difference is not None:
         note(f"warning: the snapshots leave state out: {report.why}")
         for one in replicas:
-            one.misread(version, ignored).learn(found_with(replica.held()[0], report.difference))
+            one.misread(version, ignored).learn(Misread(version, report.difference))
     elif report.result == "not_restored":
         note(f"warning: the version that ran last can't take its snapshots back: {report.why}")
     elif report.result == "unlike_log":

@@ -289,9 +289,10 @@ class _Check(NamedTuple):
         stand_in, found = self.stand_in, dict[object, Difference]()
         for index, place in stand_in.misanswered(restarted, straight.outcomes, self.log).items():
             found[index, stand_in.digests(straight.outcomes[index], restarted.outcomes[index])] = place
+        samples = {sample.head for sample in self.end.manifest.samples}
         for head, expected, got in zip(probes, straight.probed, restarted.probed, strict=False):
             if expected and got and expected != got:
-                found[head, expected, got] = place_of(head)
+                found[head, expected, got] = place_of(head, is_sample=head in samples)
         return found
 
 

@@ -101,6 +101,8 @@ class Difference(msgspec.Struct, frozen=True):
     cause: str
     only_in: Literal["", "one", "other"] = ""
     """Which of the two states has this place, or some of its items or rows, if not both."""
+    sample: bytes = b""
+    """The head of the sample read that shows it, if one does. That may hold secrets, so it is never printed."""
 
     @property
     def is_one_sided(self) -> bool:

@@ -15,8 +15,7 @@ import msgspec
 from outlive.durable import replace_file
 from outlive.replica.difference import Difference
 from outlive.replica.memos import read_memo, write_memo
-from outlive.replica.samples import ANSWER, KEY_ORDER, place_of
-from outlive.storage.snapshots import Snapshot
+from outlive.replica.samples import ANSWER, KEY_ORDER
 
 FILE_NAME = "misread.json"
 VERSIONS_MAX = 16
@@ -29,14 +28,6 @@ class Misread(msgspec.Struct, frozen=True):
 
     version: str
     read: Difference
-    head: bytes = b""
-    """Of that read, if a client has sent it. A probe of the cross-check must never get to a living copy."""
-
-
-def found_with(snapshot: Snapshot, read: Difference) -> Misread:
-    """Return what counts against the version that took a snapshot."""
-    heads = (sample.head for sample in snapshot.manifest.samples if place_of(sample.head).where == read.where)
-    return Misread(snapshot.manifest.version, read, next(heads, b""))
 
 
 class KeptMisread:
@@ -56,7 +47,7 @@ class KeptMisread:
     @property
     def last_head(self) -> bytes:
         """Of the newest one that a client has sent, whatever the version; nothing if there is none."""
-        return next((one.head for one in reversed(self._by_version.values()) if one.head), b"")
+        return next((one.read.sample for one in reversed(self._by_version.values()) if one.read.sample), b"")
 
     def against(self, version: str) -> Misread | None:
         """Return why the version that runs can't rely on a snapshot that was taken by `version`."""

@@ -28,7 +28,7 @@ from outlive.replica.drill import WORK, Stage
 from outlive.replica.drill_verdict import DrillReport, not_taken_back
 from outlive.replica.drivers import PiecesReader, StateDriver
 from outlive.replica.letters import MISSING_STATE
-from outlive.replica.misread import KeptMisread, Misread, found_with
+from outlive.replica.misread import KeptMisread, Misread
 from outlive.replica.restore import Doubt
 from outlive.replica.samples import ANSWER, Samples
 from outlive.replica.stand_in import StandIn, take_state
@@ -85,7 +85,7 @@ class ReadBack(NamedTuple):
     def review(self, report: DrillReport, snapshot: Snapshot) -> DrillReport:
         """Remember a wrong read that a report on `snapshot` names. Nothing passes while there is one."""
         if report.difference is not None:
-            self.misread.learn(found_with(snapshot, report.difference))
+            self.misread.learn(Misread(snapshot.manifest.version, report.difference))
         found = self.misread.against(snapshot.manifest.version)
         if found is None or report.result != "passed":
             return report

@@ -64,7 +64,7 @@ class Samples:
         self._recent: dict[bytes, bytes] = {}
         """Heads by their request line, the newest last."""
         self._untold: dict[bytes, bytes] = {}
-        self._pinned: dict[bytes, bytes] = {}
+        self._pinned = b""
 
     def note(self, call: Call) -> None:
         """Remember a read that a client got 200 for."""
@@ -90,23 +90,23 @@ class Samples:
 
     def pin(self, head: bytes) -> None:
         """Keep sampling a read that has shown lost state, even if no client sends it again: the mend may be wrong."""
-        self._pinned = {_line(head): head}
+        self._pinned = head
 
     def take(self, index: Index) -> tuple[Sample, ...]:
         """Return the reads that the service, which rests at `index`, answers the same twice. Blocks."""
         samples, until = [], time.monotonic() + limits.SAMPLING_SECONDS_MAX
-        newest_first = dict(reversed((self._recent | self._untold).items()))
-        for line, head in (self._pinned | newest_first).items():
-            if not self._may_ask(head) or time.monotonic() > until:
+        for head in dict.fromkeys([self._pinned, *reversed((self._recent | self._untold).values())]):
+            if not head or not self._may_ask(head) or time.monotonic() > until:
                 continue
             request = read_bytes(head, index, b"")
             status, digest = self._ask(request, limits.SAMPLE_SECONDS_MAX)
             if status == 200 and self._ask(request, limits.SAMPLE_SECONDS_MAX) == (status, digest):
                 samples.append(Sample(head, digest))
-            else:
-                self._recent.pop(line, None)  # it may hang the service, or end it
-                if not status:
-                    self._pinned.pop(line, None)
+            elif head != self._pinned:
+                self._recent.pop(_line(head), None)  # it may hang the service, or end it
+            elif not status:
+                self._pinned = b""
+                self._recent.pop(_line(head), None)
         return tuple(samples)
 
     def differing(self, snapshot: Snapshot) -> Difference | None:
@@ -119,7 +119,8 @@ class Samples:
             digest = digest[: len(expected)]  # an older snapshot has no hash of the type
             if status not in _TURNED_AWAY and (status, digest) != (200, expected):
                 reordered = status == 200 and digest[HASH_BYTES:] == expected[HASH_BYTES:]
-                place = place_of(head, KEY_ORDER if reordered else NO_ANSWER if status in _NOT_UP else ANSWER)
+                at = KEY_ORDER if reordered else NO_ANSWER if status in _NOT_UP else ANSWER
+                place = place_of(head, at, is_sample=True)
                 if not self._is_ignored(place):
                     return place
         return None
@@ -200,7 +201,7 @@ def _digest(body: bytes, media_type: str) -> bytes:
     return chunk_hash(body) + chunk_hash(in_order) + chunk_hash(media_type.encode())
 
 
-def place_of(head: bytes, at: str = ANSWER) -> Difference:
-    """Name a read without its query, which may hold a secret."""
+def place_of(head: bytes, at: str = ANSWER, *, is_sample: bool = False) -> Difference:
+    """Name a read without its query, which may hold a secret. A probe's head is dropped: no living copy may get it."""
     target = head.partition(b" HTTP/")[0].partition(b"?")[0]
-    return Difference(target.decode(errors="replace"), at, MISSING_STATE)
+    return Difference(target.decode(errors="replace"), at, MISSING_STATE, sample=head if is_sample else b"")
