@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 from tests.ordering.cluster import Cluster, Host, until
 from tests.replica.parts import WORLD, Process, Request, TinyService, batch_of, command, hang
 
@@ -228,7 +229,9 @@ async def test_two_who_retry_one_letter_have_it_executed_once(desk: Desk) -> Non
 
 async def test_writes_go_on_once_the_letter_is_dropped_that_stands_for_a_difference(desk: Desk) -> None:
     executed = (await desk.submit(HARMLESS)).index
-    desk.copy.majority.rulings.tell(Unrepeatable(ME, executed, b"POST /orders HTTP/1.1", "the body"))
+    with capture_logs() as logs:
+        desk.copy.majority.rulings.tell(Unrepeatable(ME, executed, b"POST /orders HTTP/1.1", "the body"))
+        await until(lambda: ("writes are refused", executed) in [(one["event"], one.get("index")) for one in logs])
     await until(lambda: desk.letters.summary()["dead_letters"])
     why = "The copies of the service differ after POST /orders: the body"
     halted = {"dead_letters": 1, "writes_refused": why, "blocking_letter": executed, "copies_differ": True}

@@ -145,6 +145,7 @@ class Rulings:
         self._disowned: Unrepeatable | None = None
         """This replica's word that its copy can't be kept the same, until the log has it."""
         self._told_at = 0.0
+        self._logged_halt: Index = 0
         self._saving: asyncio.Task[None] | None = None
         self._suspects: dict[Index, Cause] = {}
         self._cannot_report: set[Index] = set()
@@ -174,7 +175,7 @@ class Rulings:
         self._before = _Before({**sessions.letters}, frozenset(sessions.dealt_with), {**sessions.undone})
 
     def remember(self, at: Index, note: Note | None, sessions: SessionTable, time_ms: int) -> None:
-        """Write into `sessions` what came of the note at index `at`, once the applier has come there.
+        """Write into `sessions` what came of the note at index `at`, if there is one, once the applier has come there.
 
         Notes are judged far ahead of the applier (`_on_note`). But a snapshot must hold just what those up to its own
         index have led to, for `reset` goes on from that. None is taken during a halt (see `checkpoints`).
@@ -539,8 +540,16 @@ class Rulings:
         elif self._saved is self._mine and now - self._told_at > limits.REPROPOSE_SECONDS:
             self._tell_reports()
         self._look_for_undecided(agreed + 1, now)
+        self._log_halt()
         if in_question:
             self.on_news()
+
+    def _log_halt(self) -> None:
+        """Not as the notes are read: each new sidecar would tell of halts that are long over."""
+        if self._ahead.caught_up:
+            before, self._logged_halt = self._logged_halt, self.halting.blamed if self.halting else 0
+            if self._logged_halt not in (0, before):
+                log.error("writes are refused", index=self._logged_halt, hint="`outlive status` says what to do")
 
     def _look_for_undecided(self, index: Index, now: float) -> None:
         """Tell of the first command that is not agreed, if it is in question and nothing comes of that for long."""
