@@ -489,7 +489,7 @@ DRILL_SILENCE_SECONDS_MAX = 300.0
 busy machine with what others leave of the processor."""
 
 SAMPLES_MAX = 8
-"""Reads that a snapshot holds, with their answers' digests. Each is asked twice while writes to the copy wait."""
+"""Sample reads that peers know of; as many again may be new. Each is asked twice while writes to the copy wait."""
 
 SAMPLE_SECONDS_MAX = 1.0
 """A read that takes longer is no sample."""

@@ -60,8 +60,8 @@ def enter_mounts(config: SidecarConfig) -> None:
     """Make the mounts for a process of the service. Safe between fork and exec. Raises OSError."""
     app, files = config.app, config.files
     log = HOME / "data" if app.home else Path(config.data_dir)
-    is_stand_in = Path(app.place or "/").is_relative_to(log)
-    if (app.home or app.protected) and not is_stand_in:
+    works_beside_log = Path(app.place or "/").is_relative_to(log)  # as a stand-in does that has no home
+    if (app.home or app.protected) and not works_beside_log:
         protect(log)  # or a service that empties `../data` would delete it, at every replica
     if files is not None and files.shown:
         enter_copy(Path(files.work), Path(files.shown))

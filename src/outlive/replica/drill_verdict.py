@@ -10,7 +10,7 @@ snapshots leave out.
     a `contract` service has an excuse                             unclear
     a restore changes either of the two states                     failed
     two replays differ                                             parted
-    a read or a write is misanswered                               failed
+    a write is misanswered, or a read before the replay            failed
     anything else                                                  parted
 
 Every difference counts, unless the operator has named its place. Nothing here can tell the time of an export from a
