@@ -136,3 +136,16 @@ def test_a_change_is_known_that_keeps_size_and_mtime(tmp_path: Path, project: Pa
     assert place.strays() == []
     shutil.copy2(project / "new.py", tmp_path / "place" / "app.py")
     assert place.strays() == ["app.py"]
+
+
+def test_directories_that_swap_their_names_are_a_change(tmp_path: Path, project: Path) -> None:
+    for name in ("live", "next"):
+        (project / name / "shop").mkdir(parents=True)
+        (project / name / "shop/prices").write_text(name)
+        os.utime(project / name / "shop/prices", (1, 1))
+    place, stamp = Place(here := tmp_path / "place", project), tmp_path / "place.made"
+    place.prepare()
+    assert stamp.stat().st_mtime_ns > max(path.lstat().st_ctime_ns for path in here.rglob("*")), "nothing is read yet"
+    for old, new in (("live", "old"), ("next", "live"), ("old", "next")):
+        (here / old).rename(here / new)
+    assert place.strays() == ["live/shop/prices", "next/shop/prices"]

@@ -11,6 +11,7 @@ import filecmp
 import os
 import re
 import stat
+import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -62,13 +63,17 @@ def _rewritten(names: Iterable[str], directory: Path, template: Path) -> Iterato
     """Yield the files that have other contents, though size and mtime are the same: `cp -p` can do that.
 
     No service can set a ctime. So only what was touched since the directory was made has to be read.
+    A directory that is renamed gets a new one, and the files in it don't.
     """
     made = _stamp(directory).stat().st_mtime_ns if _stamp(directory).exists() else 0
     filecmp.clear_cache()  # it goes by size and mtime, too
-    for name in names:
+    touched = set()
+    for name in sorted(names):  # parents first
         path = directory / name
-        if os.path.lexists(path) and path.lstat().st_ctime_ns >= made and _differ(path, template / name):
-            yield name
+        if os.path.lexists(path) and (path.parent in touched or path.lstat().st_ctime_ns >= made):
+            touched.add(path)
+            if _differ(path, template / name):
+                yield name
 
 
 def _differ(one: Path, other: Path) -> bool:
@@ -79,6 +84,14 @@ def _differ(one: Path, other: Path) -> bool:
 
 def _stamp(directory: Path) -> Path:
     return directory.with_name(directory.name + ".made")
+
+
+def _touch_after(stamp: Path, copied: Path) -> None:
+    """File times move in ticks. A directory that was copied in the stamp's tick would be read at each checkpoint."""
+    stamp.touch()
+    while stamp.stat().st_mtime_ns == copied.stat().st_ctime_ns:
+        time.sleep(0.001)
+        stamp.touch()
 
 
 def _files(directory: Path) -> dict[str, tuple[object, ...]]:
@@ -115,7 +128,7 @@ def _make(directory: Path, contents: Path | None, *, durable: bool) -> None:
         new.mkdir(parents=True)
     else:
         copy_tree(contents, new)
-        _stamp(directory).touch()
+        _touch_after(_stamp(directory), new)
     if durable:
         sync_file_system(new)
     new.rename(directory)
