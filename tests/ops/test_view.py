@@ -299,3 +299,10 @@ def test_a_failure_that_a_replay_has_left_out_is_named() -> None:
 def test_a_crash_loop_shows_while_the_copy_is_ready_in_between() -> None:
     (line,) = view.doubts([READY, READY | {"name": "r2", "keeps_restarting": True}])
     assert "the service at r2 keeps being restarted" in line
+
+
+@pytest.mark.parametrize(("passed", "said"), [(5, "no log is cut"), (15, "a later drill has passed")])
+def test_a_failed_drill_keeps_the_log_only_until_a_later_one_passes(passed: int, said: str) -> None:
+    failed = {"log_kept_why": "413", "snapshots": {"drill": {"result": "failed", "why": "413", "compared": 10}}}
+    other = {"name": "r2", "snapshots": {"drill": {"result": "passed", "why": "", "compared": passed}}}
+    assert said in view.troubles([READY | failed, READY | other])[0]

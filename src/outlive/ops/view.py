@@ -85,7 +85,7 @@ OUTVOTED_HINT = (
 )
 AFTER_KEEP_LOG = (
     "if the refusals began with this run's --keep-log, the new code answers old requests differently: a drop accepts"
-    " that, even if reads still show the old values; to undo it, first run the old code with --keep-log"
+    " that, even if reads still show the old values; to undo it, run the old code with --keep-log, and drop then"
 )
 LEFT_OUT = (
     "a replay at %s left out command %d, which had failed: if that changed anything first, even an id counter, later"
@@ -162,7 +162,7 @@ def progress(rows: Sequence[Row]) -> list[str]:
 
 def last_drill(rows: Sequence[Row]) -> list[str]:
     """How far the snapshots have been tried, if there are drills. One that ended badly is among the `troubles`."""
-    drills = [row["snapshots"]["drill"] for row in rows if "drill" in (row.get("snapshots") or {})]
+    drills = [*filter(None, map(_drill, rows))]
     results = {drill["result"] for drill in drills} - {"off"}
     if not results or results - {"none", "passed"} or all(row["state"] != "ready" for row in rows):
         return []
@@ -202,6 +202,20 @@ def _stopped(rows: Sequence[Row]) -> list[str]:
     return lines
 
 
+def _failed_restore(why: str, rows: Sequence[Row]) -> str:
+    """A failed drill is shown until the next one at that replica, for the cause may be only there."""
+    failed = [row for row in rows if row.get("log_kept_why") == why]
+    passed = max((drill["compared"] for drill in map(_drill, rows) if drill.get("result") == "passed"), default=0)
+    is_outdated = all(drill.get("why") == why and drill["compared"] < passed for drill in map(_drill, failed))
+    since = "but a later drill has passed elsewhere" if is_outdated else "and no log is cut meanwhile"
+    return f"a restore or its drill failed at {', '.join(row['name'] for row in failed)}, {since}: {why}"
+
+
+def _drill(row: Row) -> Row:
+    """Return what a replica tells of its last drill; nothing if it holds none."""
+    return (row.get("snapshots") or {}).get("drill") or {}
+
+
 def troubles(rows: Sequence[Row]) -> list[str]:
     """What an operator has to see to, each in a line."""
     refused = {row["writes_refused"]: None for row in rows if row.get("writes_refused")}
@@ -221,8 +235,7 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     if parted := ", ".join(row["name"] for row in rows if row.get("parted")):
         lines.append(f"copies have parted, as seen at {parted}: reads may differ, `outlive logs` says whose")
     for why in dict.fromkeys(filter(None, (row.get("log_kept_why") for row in rows))):
-        kept = ", ".join(row["name"] for row in rows if row.get("log_kept_why") == why)
-        lines.append(f"a restore or its drill failed at {kept}, and no log is cut meanwhile: {why}")
+        lines.append(_failed_restore(why, rows))
     if {(row["state"], bool(row.get("log_kept_why"))) for row in rows} == {("starting", True)}:
         lines.append(NOBODY_RESTORED)
     count = max((row.get("dead_letters") or 0 for row in rows), default=0)
@@ -255,8 +268,7 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     lines += [
         f"{row['name']} was outvoted at {row['outvoted']} - {OUTVOTED_HINT}" for row in rows if row.get("outvoted")
     ]
-    drills = ((row.get("snapshots") or {}).get("drill", {}) for row in rows)
-    for name in sorted({name for drill in drills for name in drill.get("not_compared", ())}):
+    for name in sorted({name for row in rows for name in _drill(row).get("not_compared", ())}):
         lines.append(f"a drill got no snapshot of {name} in time, so it may part unseen - see its disk and its log")
     failures = {row["name"]: (row.get("snapshots") or {}).get("why_failed") for row in rows}
     for why in dict.fromkeys(filter(None, failures.values())):
