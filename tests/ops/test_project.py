@@ -113,7 +113,7 @@ def test_links_stay_within_the_copy_or_become_what_they_lead_to(project: Path) -
     }
     assert (found["notes.db"], found["deep/file"]) == ("elsewhere/notes.db", "elsewhere/deep/file")
     assert found["up/elsewhere/notes.db"] == "-> ../../notes.db"
-    assert not any(name.startswith("up/project") for name in found), "the way back in is not followed"
+    assert {name: found[name] for name in found if name.startswith("up/project")} == {"up/project": "-> .."}
     assert "nowhere" not in found
 
 

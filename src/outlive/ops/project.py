@@ -97,7 +97,7 @@ class Project:
             raise Misuse(f"every copy of the service gets a copy of the working directory, but not of {root}", way_out)
         self._ours = {_inode(os.fstat(number)) for number in (1, 2)}
         """Files that our own output goes to: `outlive run >run.log` does not make the log a part of the service."""
-        self._first_names: dict[str, Path] = {}
+        self._first_names = {os.path.realpath(root): root}
         """By its real path, where each file and directory was first met."""
         try:
             self._parts = tuple(self._limited(large=large))
