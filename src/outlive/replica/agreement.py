@@ -105,7 +105,7 @@ class Agreement:
         self.next_set_aside: Callable[[Index], Index] = lambda first: FOR_EVER
         """Returns the first command from there on that the log says not to execute."""
         self.in_contract_state = False
-        """The service keeps its own state and repeats no answer, so each one is written before the next command."""
+        """Set by `Recovery`. Such a service repeats no answer, so each one is written before the next command."""
         self.excuses = Excuses()
         self.omissions = Omissions()
         self.agreed = ledger.agreed_at_start

@@ -164,6 +164,7 @@ class Drill:
             self._store.prove(ALL_PROVEN)  # which peers take for no proof
 
     def _due(self) -> bool:
+        """Forget the checkpoints that a drill has covered, and say whether those since call for one here."""
         last = max(self._store.proven_slot, self._tried)
         self._taken = [slot for slot in self._taken if slot > last]
         late_by = len(self._taken) - (limits.DRILL_CHECKPOINTS if last else 1)

@@ -87,7 +87,7 @@ class Inquest:
         self._dummy = 0
         """Which of DUMMIES is sent next."""
         self._has_answered_dummy = False
-        self._deaths = 0
+        self._ends_in_test = 0
         """How often the service outlived a rest before `_last`, the only one that is left, and ended after it."""
         self._tested_at = self._lasted = 0.0
         """When it got that command, and how long it lived then. The next rest is longer by that: an earlier timer
@@ -109,8 +109,13 @@ class Inquest:
 
     @property
     def _phase(self) -> Phase:
-        if self._ends <= 2:
-            return (Phase.CLOSED, Phase.NOTED, Phase.REPEATED)[self._ends]
+        match self._ends:
+            case 0:
+                return Phase.CLOSED
+            case 1:
+                return Phase.NOTED
+            case 2:
+                return Phase.REPEATED
         if self._last - self._cleared > 1:
             return Phase.HALVED
         needs_dummy = self._dummy_at != self._last and not self._applier.majority.agreement.in_contract_state
@@ -136,7 +141,7 @@ class Inquest:
         cleared, last = max(self._cleared, since), min(self._last, sent)
         if cleared < last:
             if self._phase in (Phase.DUMMY, Phase.TESTED):
-                self._deaths = min(self._deaths + 1, limits.DEATHS_MAX)
+                self._ends_in_test = min(self._ends_in_test + 1, limits.DEATHS_MAX)
                 self._lasted = self._loop.time() - self._tested_at
             self._cleared, self._last, self._ends = cleared, last, self._ends + 1
             self._tell()
@@ -161,7 +166,7 @@ class Inquest:
         if phase is Phase.HALVED:
             index = (self._cleared + self._last) // 2
         elif phase in (Phase.DUMMY, Phase.TESTED):
-            await self._rest(self._cleared, limits.REST_SECONDS * 2**self._deaths + self._lasted)
+            await self._rest(self._cleared, limits.REST_SECONDS * 2**self._ends_in_test + self._lasted)
             if phase is Phase.DUMMY:
                 await self._send_dummy()
                 return
@@ -195,7 +200,7 @@ class Inquest:
         return self._last - self._cleared == 1 and self._rulings.of(self._last) is not None
 
     def _tell(self) -> None:
-        if self._deaths == limits.DEATHS_MAX and self._command is not None:
+        if self._ends_in_test == limits.DEATHS_MAX and self._command is not None:
             self._blame(self._command)
         elif self.open:
             log.warning("the service may end because of a command", first=self._cleared + 1, last=self._last)
@@ -209,6 +214,6 @@ class Inquest:
 
     def _close(self) -> None:
         """Nothing is under inquest any more."""
-        self._cleared = self._last = self._ends = self._dummy_at = self._dummy = self._deaths = self._lasted = 0
+        self._cleared = self._last = self._ends = self._dummy_at = self._dummy = self._ends_in_test = self._lasted = 0
         self._rulings.fatal = None
         self._applier.until = FOR_EVER

@@ -2,7 +2,7 @@
 
 One cycle: get a service whose position is known (fresh, restored from a snapshot, or telling its own last index),
 replay the log to it from there, and be ready once it has applied a read barrier that was asked for meanwhile: what the
-cluster answered before is then in it (`_catch_up` has all conditions). When the service dies, hangs, or a call's fate
+cluster answered before is then in it (`_keep_up` has all conditions). When the service dies, hangs, or a call's fate
 can't be told, or a peer's snapshot leads further than the log, the cycle begins again; there is no re-delivery into a
 service of which it is not known how far it got.
 
@@ -226,7 +226,7 @@ class Recovery:
         `overtaken`       is sent again, if not held    no           counts
         `failing`         see `_unbearable_failure`     see there    is distrusted if it lives, and got the call
         `hanging`         is sent again                 no           is distrusted
-        `catching_up`     there was only a dummy        goes on      plays no part: see `_catch_up`
+        `dummy_sent`      there is none                 goes on      such a service gets no dummy
         `dying`           is a suspect, unless agreed   may begin    counts
 
         `failing` acts in its own task, so what it has done stands even if an earlier row holds too. `_distrust_index`
@@ -241,7 +241,7 @@ class Recovery:
         self._inquest.begin()
         ended_before = self._service.is_dying()
         self._applier.start()
-        catching_up = asyncio.create_task(self._catch_up())
+        dummy_sent = asyncio.create_task(self._serve_unless_dummy())
         dying = asyncio.create_task(self._service.wait_ended())
         failing = asyncio.create_task(self._unbearable_failure(began_at))
         differing = asyncio.create_task(self._troubles.get())
@@ -249,7 +249,7 @@ class Recovery:
         hanging = asyncio.create_task(self._wait_hung())
         watching = asyncio.create_task(self._inquest.watch())
         refusing = asyncio.create_task(self._refuse_short_log())
-        tasks = [catching_up, dying, failing, differing, overtaken, hanging, watching, refusing]
+        tasks = [dummy_sent, dying, failing, differing, overtaken, hanging, watching, refusing]
         if self.recheck is not None:
             tasks.append(asyncio.create_task(self.recheck.watch()))
         try:
@@ -264,8 +264,8 @@ class Recovery:
                 why = failing.result()
             elif hanging.done():
                 why = self._hung_by_itself()
-            elif catching_up.done():
-                why = catching_up.result()
+            elif dummy_sent.done():
+                why = "Outlive has sent it a test request, to learn what ends it"
             else:
                 why = "the service has ended"
                 if ended_before:
@@ -290,19 +290,20 @@ class Recovery:
             self._reset_restore_counts()
         return self._rebuilds.judge(trouble, self._loop.time())
 
-    async def _catch_up(self) -> str:
-        """Become ready once this copy is level with the others, and again each time that it fell behind.
-
-        Returns why to rebuild it, if an inquest has sent it a dummy: a request of our own in place of a command.
-        """
+    async def _serve_unless_dummy(self) -> None:
+        """Serve once any inquest is over. Returns only if that sends a dummy: our own request in place of a command."""
         while self._inquest.open:
             await self._inquest.go_on()
             self._reset_restore_counts()
             if self._inquest.has_sent_dummy:
                 self._applier.stop()
                 self._reset_penalties()
-                return "Outlive has sent it a test request, to learn what ends it"
+                return
         self._applier.advance()
+        await self._keep_up()
+
+    async def _keep_up(self) -> None:
+        """Become ready once this copy is level with the others, and again each time that it fell behind."""
         while True:
             while not await self._is_level():
                 pass
