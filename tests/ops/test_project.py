@@ -465,3 +465,11 @@ def test_a_directory_counts_as_empty_if_nothing_in_it_is_compared(tmp_path: Path
     (tmp_path / "shop/mail/inbox/.drafts").mkdir(parents=True)
     (tmp_path / "shop/mail/inbox/.DS_Store").touch()
     assert Project(tmp_path / "shop", large=False).copy(tmp_path / "copy") == {"mail/inbox/": "empty"}
+
+
+@pytest.mark.parametrize("command", ["node ${OUT:-.build}/app.js", "perl -wI.build app.pl", "node linked.js"])
+def test_code_that_is_imported_from_a_hidden_directory_is_compared(project: Path, command: str) -> None:
+    write(project, ".build/app.js", ".build/library")
+    if "linked" in command:
+        (project / "linked.js").symlink_to(".build/app.js")
+    assert ".build/library" in Project(project, large=False).copy(project.parent / "copy", command.split())

@@ -48,8 +48,8 @@ EXPANDED = r"""(?:\$\w+|\w}|\))["']?|~"""
 """The end of a placeholder, or of what a shell expands. A slash after that goes on with another path."""
 NOT_COMPARED = re.compile(r"(?:^|/)(?:\.[^/]*/|(?:[^/]+~|#[^/]+#|\.#[^/]+|\.[^/]+\.sw[o-p]|\.DS_Store)$)")
 """Found in the name of what lies in a hidden directory, and of an editor's backup, lock or swap file."""
-AS_A_NAME = r"(?:(?<![\w.-])|(?<= -\w))%s(?![\w.-])"
-"""Finds a name in a command. Also as the value of a short option, as in `perl -I.build`."""
+AS_A_NAME = r"(?:(?<![\w.])| -\w+)%s(?![\w.-])"
+"""Finds a name in a command. Also as the value of a short option, as in `perl -wI.build`, and in `${OUT:-.build}`."""
 LEFT_OUT = re.compile(rf"\.git|{CACHE.pattern}")
 
 PACKAGES = "lib/python*/*-packages/*"
@@ -285,9 +285,10 @@ def _compared(digests: Mapping[str, str], copy: Path, command: Sequence[str]) ->
                 continue
             found[name] = digest
             if os.path.islink(copy / name) and (end := below(os.path.realpath(copy / name), real)):
-                target = f"{end[1:]}/"
-                if NOT_COMPARED.search(target) and target not in tops:
-                    tops.append(target)
+                beside = os.path.dirname(end) if (copy / name).is_file() else end  # a script imports its neighbours
+                for target in (f"{end[1:]}/", f"{beside[1:]}/"):
+                    if NOT_COMPARED.search(target) and target not in tops:
+                        tops.append(target)
                 if end[1:] != os.path.normpath(Path(name).parent / os.readlink(copy / name)):
                     found[name] += f", and on to {_shown(end)}"  # a link on the way may be hidden
     return found
