@@ -84,7 +84,7 @@ class Omissions:
         status, the command is executed after all.
         """
         if index in self.chosen_by_drill:
-            return SAID_503  # any failure will do: a drill compares no status of a failure
+            return SAID_503  # any 5xx will do: a drill does not tell them apart
         return agreed if self._left_out.get(index) == status_of(agreed) else b""
 
     def note_answer(self, index: Index, ours: bytes, agreed: bytes, *, excused: bool) -> None:

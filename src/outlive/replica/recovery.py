@@ -226,7 +226,7 @@ class Recovery:
         `overtaken`       is sent again, if not held    no           counts
         `failing`         see `_unbearable_failure`     see there    is distrusted if it lives, and got the call
         `hanging`         is sent again                 no           is distrusted
-        `dummy_sent`      there is none                 goes on      such a service gets no dummy
+        `serving`         there is none                 goes on      such a service gets no dummy
         `dying`           is a suspect, unless agreed   may begin    counts
 
         `failing` acts in its own task, so what it has done stands even if an earlier row holds too. `_distrust_index`
@@ -241,7 +241,7 @@ class Recovery:
         self._inquest.begin()
         ended_before = self._service.is_dying()
         self._applier.start()
-        dummy_sent = asyncio.create_task(self._serve_unless_dummy())
+        serving = asyncio.create_task(self._serve_unless_dummy())
         dying = asyncio.create_task(self._service.wait_ended())
         failing = asyncio.create_task(self._unbearable_failure(began_at))
         differing = asyncio.create_task(self._troubles.get())
@@ -249,7 +249,7 @@ class Recovery:
         hanging = asyncio.create_task(self._wait_hung())
         watching = asyncio.create_task(self._inquest.watch())
         refusing = asyncio.create_task(self._refuse_short_log())
-        tasks = [dummy_sent, dying, failing, differing, overtaken, hanging, watching, refusing]
+        tasks = [serving, dying, failing, differing, overtaken, hanging, watching, refusing]
         if self.recheck is not None:
             tasks.append(asyncio.create_task(self.recheck.watch()))
         try:
@@ -264,7 +264,7 @@ class Recovery:
                 why = failing.result()
             elif hanging.done():
                 why = self._hung_by_itself()
-            elif dummy_sent.done():
+            elif serving.done():
                 why = "Outlive has sent it a test request, to learn what ends it"
             else:
                 why = "the service has ended"
