@@ -48,6 +48,7 @@ from outlive.ops.rundir import RunDirectory
         (("deadletter", "list"), 5, "no run is going on"),
         (("deadletter", "list", "--admin", "http://127.0.0.1:90x1"), 2, "no URL"),
         (("deadletter", "list", "--admin", "http://[::1:9001"), 2, "no URL"),
+        (("deadletter", "list", "--admin", "localhost:9001"), 2, "no URL"),
         (("status", "--data-dir", "x"), 5, "no run is going on"),
         (("deadletter", "drop", "0"), 2, "greater than or equal to 1"),
         (("members", "list"), 5, "no run is going on"),

@@ -43,6 +43,8 @@ def ask(
     try:
         url.encode("ascii")
         parts = urlsplit(url)
+        if parts.scheme not in ("http", "https"):
+            raise ValueError("it starts with neither http:// nor https://")
         connection = (
             http.client.HTTPConnection(parts.netloc, timeout=seconds)
             if parts.scheme == "http"
