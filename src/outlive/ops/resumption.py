@@ -46,7 +46,7 @@ from outlive.ops.version import (
 BY_LOG = "the log is executed instead, and those snapshots are moved to snapshots.unused"
 NOT_BY_LOG = (
     "warning: --trust log changes nothing: there is no snapshot that every replica's log can stand in for - if only one"
-    " log is cut that far, see docs/snapshots.md, The cross-check"
+    " log is cut that far, see docs/snapshots.md, The cross-check; the log from before a deploy is in before-N"
 )
 CONVERTED_BEFORE = (
     "the copies go on from the state that an earlier version made of the deployed snapshot, but a new member would"
