@@ -53,7 +53,11 @@ def test_copies_share_no_file_and_touch_none_of_the_users(clusters: Clusters, pr
     cluster.wait_ready()
     eventually(lambda: kept(cluster) == [WISHES] * 3, 10, "rebuilt copies do too")
     assert cluster.stop() == 0
+    (project / ".next").mkdir()
+    (project / ".next" / "app.js").touch()
     again = clusters.start([sys.executable, script], project=project)
+    assert "warning: .next/app.js changed, but" in again.log()
+    shutil.rmtree(project / ".next")
     assert kept(again) == [WISHES] * 3
     assert contents(project) == before
 

@@ -205,6 +205,18 @@ def test_a_working_directory_gets_new_hidden_files_unless_the_service_has_writte
     assert (tmp_path / "r2" / "place" / "db").exists()
 
 
+def test_hidden_files_are_named_if_their_contents_have_changed(tmp_path: Path) -> None:
+    named = []
+    for time, text in enumerate(("old", "new")):
+        (hidden := tmp_path / "draft" / "web" / ".next").mkdir(parents=True)
+        for name, contents in {"app": text, "same": "", f"{text}\udcff": "", "../.app.swp": text}.items():
+            (hidden / name).write_text(contents)
+        os.utime(hidden / "same", (time, time))
+        (hidden / "link").symlink_to(text)
+        named.append(replace_project(tmp_path / "project", tmp_path / "draft", []))
+    assert named == ["", r"web/.next/app, web/.next/link, web/.next/new\xff, web/.next/old\xff"]
+
+
 def test_a_file_keeps_its_time_as_long_as_it_has_the_same_contents(tmp_path: Path) -> None:
     known: dict[str, int] = {}
     for time, files in enumerate(({"same": "a", "changed": "a"}, {"same": "a", "changed": "b", "new": "a"}), 1):

@@ -38,7 +38,7 @@ from outlive.ops.ports import HOST, PortPlan, ReplicaPorts
 from outlive.ops.project import Project
 from outlive.ops.resumption import Resumption, restore_settings
 from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo, Trust
-from outlive.ops.version import Version, keep_file_times, replace_project
+from outlive.ops.version import HIDDEN_CHANGED, Version, keep_file_times, replace_project
 from outlive.ops.view import Display, snapshots_may_lack_state
 from outlive.ops.waiting import Waiting
 from outlive.replica.letters import LACKS_STATE_PAGE
@@ -102,7 +102,9 @@ class Supervisor:
         self._cluster = self._admit(cluster, version, draft, plan, keep_log=keep_log)
         self._recorded = directory.known_cluster()
         """What the disk has of it. The cross-check may have added a doubt since."""
-        replace_project(directory.project, draft, map(directory.replica, directory.replica_names()))
+        hidden = replace_project(directory.project, draft, map(directory.replica, directory.replica_names()))
+        if hidden and not files and cluster.versions[:1] == [version]:
+            display.note(f"warning: {HIDDEN_CHANGED % hidden}")
         self._shared_port = ports.reserve(plan.front)
         self._front = plan.front
         self.configs = {f"r{c.replica}": c for c in sidecar_configs(run, plan, self._cluster, directory, self._project)}

@@ -43,8 +43,12 @@ from outlive.wire import decode_batch
 
 STARTS_ANEW = "nothing was written yet, so this version starts with its own initial state; the last one's is in %s"
 OUTSIDE_STAYS = "; what it has kept outside its directories is yours to empty"
+HIDDEN_CHANGED = (
+    "%s changed, but hidden directories don't count as a new version, so old writes may be executed by new rules - if"
+    " the service uses them, stop and undo that; then change a visible file along with them (docs/new-version.md)"
+)
 NAMES_MAX = 5
-"""Changed files that a refusal names."""
+"""Changed files that a refusal or a warning names."""
 COMPARED_BYTES_MAX = 32 << 20
 """All clients wait for an ordinary start. So it compares larger snapshots only if their sizes are far apart."""
 SIZE_RATIO_MAX = 1.1
@@ -69,10 +73,9 @@ class Version(msgspec.Struct, frozen=True):
             return f"the log here was last used with `{shlex.join(self.command)}`"
         names = self.files.keys() | other.files.keys()
         changed = sorted(name for name in names if self.files.get(name) != other.files.get(name))
-        more = f" and {len(changed) - NAMES_MAX} more" if len(changed) > NAMES_MAX else ""
-        named = ", ".join(name + self._mark(name, other) for name in changed[:NAMES_MAX])
+        named = _listed([name + self._mark(name, other) for name in changed])
         only_logs = changed and all(name.endswith(".log") for name in changed)
-        return f"{named}{more} changed since {since}" + (" (keep logs outside the project)" if only_logs else "")
+        return f"{named} changed since {since}" + (" (keep logs outside the project)" if only_logs else "")
 
     def _mark(self, name: str, other: Version) -> str:
         return " (new)" if name not in self.files else " (gone)" if name not in other.files else ""
@@ -346,18 +349,35 @@ def keep_file_times(draft: Path, version: Version, known: Mapping[str, int]) -> 
     return times
 
 
-def replace_project(project: Path, draft: Path, homes: Iterable[Path]) -> None:
-    """Put a new copy of the project in the place of the last.
+def replace_project(project: Path, draft: Path, homes: Iterable[Path]) -> str:
+    """Put a new copy of the project in the place of the last; name the files in hidden directories that differ.
 
     Hidden directories may have changed without a new version, and a `contract` service keeps its working directory. So
     one that it has not written to is made anew. Any other may hold its state, and is not touched.
     """
-    has_changed = bool(Place(draft, project).strays())
+    touched = Place(draft, project).strays()
+    hidden = (name for name in touched if project.exists() and "/." in f"/{os.path.dirname(name)}")
+    changed = [name for name in hidden if _contents(project / name) != _contents(draft / name)]
     for place in (home / "place" for home in homes):
-        if has_changed and place.exists() and not Place(place, project).strays():
+        if touched and place.exists() and not Place(place, project).strays():
             discard_tree(place)
     discard_tree(project)
     draft.rename(project)
+    return os.fsencode(_listed(changed)).decode(errors="backslashreplace")
+
+
+def _contents(path: Path) -> Path | bytes | None:
+    """Return what stands for a link or a file. Times don't count: a build writes the same files again."""
+    if path.is_symlink():
+        return path.readlink()
+    if not path.is_file():
+        return None
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").digest()
+
+
+def _listed(names: Sequence[str]) -> str:
+    return ", ".join(names[:NAMES_MAX]) + (f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else "")
 
 
 def mark_outvoted(replicas: Sequence[Stopped], noise: Sequence[str]) -> None:

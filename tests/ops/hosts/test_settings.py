@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
 from outlive.config import HostConfig, HttpConfig, RunConfig
 from outlive.errors import IdentityRefused, Misuse
@@ -47,6 +48,17 @@ def test_a_setting_that_is_left_behind_lets_no_later_version_in(home: Path) -> N
     keep_log = as_told(home, "two")
     with pytest.raises(IdentityRefused, match="could vanish"):
         start(home, "three", keep_log=keep_log)
+
+
+@pytest.mark.parametrize("files", ["", "data"])
+def test_a_hidden_change_is_named_where_requests_are_replayed(home: Path, files: str) -> None:
+    for name in ("data", ".next"):
+        Path(name).mkdir(exist_ok=True)
+    with capture_logs() as said:
+        for code in ("old", "new", "new"):
+            Path(".next/app.js").write_text(code)
+            start(home, "one", files)
+    assert [line["why"].partition(",")[0] for line in said] == ([] if files else [".next/app.js changed"])
 
 
 def test_by_files_the_command_may_change_and_the_directory_may_not(home: Path) -> None:

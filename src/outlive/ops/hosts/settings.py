@@ -25,7 +25,7 @@ from outlive.ops.hosts.seat import FILE, Seat
 from outlive.ops.layout import Layout
 from outlive.ops.mounts import OWN, may_mount
 from outlive.ops.project import WORK, Project
-from outlive.ops.version import Stopped, Version, drop_place, replace_project, start_anew
+from outlive.ops.version import HIDDEN_CHANGED, Stopped, Version, drop_place, replace_project, start_anew
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME
 from outlive.types import ReplicaId
@@ -135,7 +135,9 @@ def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
     served = Served(known_as if files else "", version, run.state == "contract", key_scope)
     _admit(run, seat, served, home / "data")
     if project is not None:
-        replace_project(home / "project", home / "project.new", [home])
+        hidden = replace_project(home / "project", home / "project.new", [home])
+        if hidden and not files and _recorded(home / "data") == served:
+            log.warning("hidden files changed", why=HIDDEN_CHANGED % hidden)
     return Layout(home, home, project, home / "project", may_mount=project is not None and may_mount()), served
 
 
