@@ -58,6 +58,17 @@ async def test_only_steady_answers_become_samples(pages: Pages) -> None:
     assert not any("accept-encoding" in request.fields for request in pages.got)
 
 
+async def test_a_restored_copy_samples_the_same_reads_as_a_living_one(pages: Pages, tmp_path: Path) -> None:
+    living, restored = Samples(pages.address), Samples(pages.address)
+    living.hear(get(f"/{number}").head for number in range(limits.SAMPLES_MAX))
+    snapshot = made(SnapshotStore(tmp_path, CLUSTER), 1)
+    snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=await asyncio.to_thread(living.take, 1))
+    restored.inherit(snapshot)
+    for samples in (living, restored):
+        samples.hear([get("/later").head])
+    assert await asyncio.to_thread(restored.take, 2) == await asyncio.to_thread(living.take, 2)
+
+
 async def test_all_of_a_long_answer_is_compared(pages: Pages, tmp_path: Path) -> None:
     samples, snapshot = Samples(pages.address), made(SnapshotStore(tmp_path, CLUSTER), 1)
     samples.note(get("/all"))

@@ -85,7 +85,7 @@ class Samples:
 
     def inherit(self, snapshot: Snapshot) -> None:
         """Remember the reads of a snapshot that is restored, or the next one would have none."""
-        for sample in snapshot.manifest.samples:
+        for sample in reversed(snapshot.manifest.samples):  # it has the newest first
             _keep(self._recent, sample.head)
 
     def pin(self, head: bytes) -> None:
