@@ -361,6 +361,9 @@ def test_a_hidden_directory_counts_if_the_command_names_it(
         ("../shop/data/.{port}.db", "/place/data/.{port}.db"),
         ("http://localhost:{port}/srv/www/shop/state", "http://localhost:{port}/srv/www/shop/state"),
         ("${PATH:+$PATH:}/srv/www/shop/bin", "${PATH:+$PATH:}/place/bin"),
+        ("python ${HOME_DIR:-/srv/www/shop}/app.py", "python ${HOME_DIR:-/place}/app.py"),
+        ("-w -I/srv/www/shop/lib '-I/srv/www/shop/more'", "-w -I/place/lib '-I/place/more'"),
+        ("/mnt/disk-a/srv/www/shop {port}-a/srv/www/shop", "/mnt/disk-a/srv/www/shop {port}-a/srv/www/shop"),
         ("--cache=../cache", "--cache=../cache"),
         ("cd web && node ../shop/server.js", "cd web && node ../shop/server.js"),
         ("/srv/www/shop@shared/x", "/srv/www/shop@shared/x"),
@@ -376,6 +379,12 @@ def test_a_link_to_the_project_may_have_any_name(project: Path, parent: str, tex
     link = project.parent / parent / "current"
     link.parent.mkdir()
     link.symlink_to(project)
+    assert moved(text % link, project, "/place") == text % "/place"
+
+
+@pytest.mark.parametrize("text", ["python ${APP:-%s}/app.py", "-w -I%s/lib"])
+def test_a_link_to_the_project_may_follow_an_option_or_be_a_default(project: Path, text: str) -> None:
+    (link := project.parent / "current").symlink_to(project)
     assert moved(text % link, project, "/place") == text % "/place"
 
 

@@ -40,8 +40,10 @@ from outlive.replica.place import CACHE
 WORK = "work"
 """A replica's working copy of replicated files, beside the place of its service."""
 LINKED = frozenset({".venv", "venv", "node_modules"})
-ABSOLUTE = re.compile(r"(?<![\w.}-])(?<!:/)(?:/[\w.-]+)+")
-ODD_ABSOLUTE = re.compile(r"(?<![\w.}-])(?<!:/)(?:/[^/:;=\n'\"]*[^/:;=\s'\"])+")
+PATH_START = r"""(?:(?<![\w.-])(?<!:/)|(?<=:-)|(?<=(?<![^\s'"=])-[A-Za-z]))"""
+"""Not within a name or a URL's `//`. A path may follow `:-` in a shell's default, or a short option such as `-I`."""
+ABSOLUTE = re.compile(PATH_START + r"(?<!})(?:/[\w.-]+)+")
+ODD_ABSOLUTE = re.compile(PATH_START + r"(?<!})(?:/[^/:;=\n'\"]*[^/:;=\s'\"])+")
 """With spaces and signs in its names. It may run on into the next word, so it can't replace the one above."""
 CLIMBING = re.compile(r"(?:(?<![\w./}-])|(?<=:///))\.\.(?=/)(?:/+[^\s/:;,?&|<>'\"]+)*")
 EXPANDED = r"""(?:\$\w+|\w}|\))["']?|~"""
@@ -347,15 +349,13 @@ def moved(text: str, root: Path, place: str) -> str:
 
     The host in a URL is no path, though http://app looks like the project /app.
     """
-    if re.match("-[A-Za-z]/", text):  # a short option, and its value without a space
-        return text[:2] + moved(text[2:], root, place)
     text = CLIMBING.sub(lambda path: _made_whole(path, root), text)
     if root.is_relative_to(Path.home()) and root != Path.home():  # the shell leaves `--db=~/...` to the service
         from_home = re.escape(f"~/{root.relative_to(Path.home())}")
         text = re.sub(rf"(?<![\w/.-]){from_home}(?![\w.-])", lambda _: str(root), text)
     text = ABSOLUTE.sub(lambda path: _without_link(path[0], root), text)
     text = ODD_ABSOLUTE.sub(lambda path: _without_odd_link(path[0], root), text)
-    named = rf"({EXPANDED})?(?<![\w.-])(?<!:/){re.escape(str(root))}(?![\w.@+-])"
+    named = rf"({EXPANDED})?{PATH_START}{re.escape(str(root))}(?![\w.@+-])"
     return re.sub(named, lambda path: path[0] if path[1] or _is_beside(path) else place, text)
 
 
