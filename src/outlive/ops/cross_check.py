@@ -38,8 +38,9 @@ NOT_CHECKED = "the last snapshot could not be checked, and a deploy keeps nothin
 CRASHED_HINT = "try again; to deploy without the check, set snapshot.drill = false for one run"
 RUN_ONCE_HINT = "first run the last version here once; or, to deploy unchecked, set snapshot.drill = false for one run"
 KEEP_LOG_HINT = (
-    "to keep the old writes as the last snapshot has them, add --trust snapshot; only if this version mends the"
-    " export or the restore, add --trust log, which executes them by its rules"
+    "to keep all old writes as they are, deploy it (docs/new-version.md); --trust snapshot keeps only those up to the"
+    " last snapshot, which after a crash is not all; only if this version mends the export or the restore,"
+    " add --trust log, which executes them by its rules"
 )
 
 
