@@ -24,7 +24,7 @@ from outlive import limits
 from outlive.replica.answers import NOT_EXECUTED, UNKNOWN, to_request
 from outlive.replica.desk import KEY_IN_FLIGHT, NOT_KNOWN_YET, NOT_READY, OVERLOADED
 from outlive.replica.letters import OLD_HALT, letter, refusal_for
-from outlive.replica.notes import FOR_EVER, SetAside, note_command
+from outlive.replica.notes import FOR_EVER, Resume, SetAside, Unrepeatable, note_command
 from outlive.replica.peers import CODEC, Answers
 from outlive.replica.sessions import KEY_REUSED, SessionTable
 from outlive.replica.tunnels import Upgrade
@@ -559,3 +559,15 @@ async def test_a_refusal_that_is_left_out_has_the_digest_of_one_that_is_executed
     monkeypatch.setattr(copy.majority.agreement, "record", lambda index, digest, more: taken.append(digest))
     copy.ordering.deliver(batch_of(msgspec.structs.replace(command(1), request_id=OTHER)))
     assert taken == [to_request(OTHER, refused)]
+
+
+async def test_an_answer_that_a_replay_may_have_changed_is_kept_back_until_the_drop(copy: Copy) -> None:
+    earlier, changed = await answer(copy.submit(key=b"earlier")), await answer(copy.submit(key=b"changed"))
+    unrepeatable = Unrepeatable(ReplicaId(1), changed.index, command(1).head, "the body")
+    copy.ordering.deliver(batch_of(note_command(unrepeatable, OTHER, 0, 0)))
+    await until(lambda: copy.applier.applied == 3)
+    assert (await answer(copy.submit(key=b"earlier"))).outcome == earlier.outcome
+    assert code(await answer(copy.submit(key=b"changed"))) == "outcome_unknown"
+    assert copy.desk.outcome(changed.request_id) == Reply(NOT_KNOWN_YET, 0)
+    copy.ordering.deliver(batch_of(note_command(Resume(changed.index), bytes(16), 0, 0)))
+    await until(lambda: not copy.majority.may_have_changed(changed.index))

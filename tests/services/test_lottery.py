@@ -38,10 +38,10 @@ def is_read_alike(lottery: Cluster) -> bool:
     return len(answers) == 1 and None not in answers
 
 
-def ticket(lottery: Cluster, client: PersistentClient) -> float:
+def ticket(lottery: Cluster, client: PersistentClient, **fields: Any) -> float:
     """Buy one early in a period of 5 s, so that all copies say the same; return until when it is valid."""
     eventually(lambda: time.time() % 5 < 2, 15, "a period has just begun")
-    answer = client.write("/tickets?number=7", None)
+    answer = client.write("/tickets?number=7", None, **fields)
     assert answer.status == 201
     lottery.settled()
     return float(json.loads(answer.body)["valid_until"])
@@ -82,12 +82,13 @@ def test_a_clock_in_an_answer_takes_no_copy_away_for_ever(services: Services) ->
     """Copies that answer in the same moment agree. Rebuilt, they answer something else, and hold the same."""
     lottery = services.uvicorn("lottery")
     with PersistentClient(lottery.urls()) as client:
-        valid_until = ticket(lottery, client)
+        valid_until = ticket(lottery, client, Idempotency_Key="first")
     eventually(lambda: time.time() > valid_until, 10, "the next answer would be another one")
     rebuild(lottery)
     for url in lottery.urls():
         with Client(url) as reader:
             assert eventually(lambda: served(reader, "/numbers"), 30, "reads go on").body == b"[7.0]"
+            assert reader.ask("POST", "/tickets?number=7", Idempotency_Key="first").code == "outcome_unknown"
 
 
 def test_no_copy_serves_without_what_was_written_under_a_session_that_has_expired(services: Services) -> None:

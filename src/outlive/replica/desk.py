@@ -307,12 +307,12 @@ class AnswerDesk:
         """Return what came of an earlier request, if this copy has executed it and still knows.
 
         A copy that is not ready refuses to say that it does not know: it may not have come that far in its replay.
-        It refuses, too, while its answer waits for a majority.
+        It refuses, too, while its answer waits for a majority, or for an operator.
         """
         session = self._applier.sessions.find(request_id)
         if session is None:
             return None if self._readiness.ready else Reply(NOT_KNOWN_YET, 0)
-        if not self._majority.may_answer(session.index):
+        if not self._majority.may_answer(session.index) or self._majority.may_have_changed(session.index):
             return Reply(NOT_KNOWN_YET, 0)
         return Reply(session.outcome, session.index, request_id, replayed=True)
 
@@ -386,6 +386,8 @@ class AnswerDesk:
             return Reply(KEY_IN_FLIGHT, 0, request_id)
         if session.fingerprint != fingerprint:
             return Reply(KEY_REUSED, session.index, request_id)
+        if self._majority.may_have_changed(session.index):
+            return Reply(outcome_unknown(request_id), 0, request_id)
         self._replayed += 1
         was_halted = is_halt(session.outcome) and self._agreement.was_not_executed(session.index)
         is_over = was_halted and self._applier.sessions.halt is None

@@ -376,6 +376,11 @@ class Majority:
         has_failed = compared_at > index and rulings.halting and rulings.of(compared_at) and not rulings.of(index)
         return compared_at <= self.agreement.may_leave and not has_failed
 
+    def may_have_changed(self, index: Index) -> bool:
+        """Say whether this copy's answer to a command may not be the first one, and an operator has yet to decide."""
+        is_excused = index in self.agreement.excuses and not self.agreement.was_not_executed(index)
+        return is_excused and self.rulings.halting is not None
+
     def _compared_at(self, index: Index) -> Index:
         """Return the note that ends the retrials in which a command lies; its own index if there is none."""
         for retrial in self.rulings.retrials.values():
