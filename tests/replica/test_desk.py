@@ -571,3 +571,18 @@ async def test_an_answer_that_a_replay_may_have_changed_is_kept_back_until_the_d
     assert copy.desk.outcome(changed.request_id) == Reply(NOT_KNOWN_YET, 0)
     copy.ordering.deliver(batch_of(note_command(Resume(changed.index), bytes(16), 0, 0)))
     await until(lambda: not copy.majority.may_have_changed(changed.index))
+    later = msgspec.structs.replace(unrepeatable, index=5)
+    copy.ordering.deliver(batch_of(command(5), note_command(later, b"x" * 16, 0, 0)))
+    await until(lambda: copy.majority.rulings.halting)
+    assert not copy.majority.may_have_changed(changed.index), "a later halt has nothing to do with it"
+
+
+async def test_a_retry_is_not_said_to_be_in_flight_after_a_failed_retrial(copy: Copy) -> None:
+    changed = await answer(copy.submit(key=b"k"))
+    notes = Unrepeatable(ReplicaId(1), changed.index, command(1).head, "the body"), Resume(changed.index)
+    copy.applier.until = 2
+    copy.ordering.deliver(batch_of(note_command(notes[0], OTHER, 0, 0), note_command(notes[1], bytes(16), 0, 0)))
+    await until(lambda: copy.majority.rulings.retrials)
+    assert code(await answer(copy.submit(key=b"k"))) == "key_in_flight"
+    copy.majority.rulings.halts.reinstate(3)
+    assert code(await answer(copy.submit(key=b"k"))) == "outcome_unknown"

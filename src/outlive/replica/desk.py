@@ -376,18 +376,26 @@ class AnswerDesk:
         return max(ordered, min(self._newest_index, ordered + len(self._waiters)))  # one that was given up may be lost
 
     def _answer_of(self, request_id: bytes, fingerprint: bytes) -> Reply | None:
-        """Return the stored answer of a request id, or the refusal of a second use while the first is under way."""
+        """Return what a second use of a request id gets; None for a first one.
+
+        the first use                                                   the second gets
+        may have had another answer, and an operator has to decide      504 `outcome_unknown`
+        is under way, or its answer is not compared yet                 409 `key_in_flight`
+        was another request                                             422 `key_reused`
+        was refused by a halt that is over                              OLD_HALT
+        anything else                                                   the stored answer
+        """
         if request_id in self._waiters:
             return Reply(KEY_IN_FLIGHT, 0, request_id)
         session = self._applier.sessions.find(request_id)
         if session is None:
             return None
+        if session.fingerprint == fingerprint and self._majority.may_have_changed(session.index):
+            return Reply(outcome_unknown(request_id), 0, request_id)
         if not self._majority.may_answer(session.index):
             return Reply(KEY_IN_FLIGHT, 0, request_id)
         if session.fingerprint != fingerprint:
             return Reply(KEY_REUSED, session.index, request_id)
-        if self._majority.may_have_changed(session.index):
-            return Reply(outcome_unknown(request_id), 0, request_id)
         self._replayed += 1
         was_halted = is_halt(session.outcome) and self._agreement.was_not_executed(session.index)
         is_over = was_halted and self._applier.sessions.halt is None

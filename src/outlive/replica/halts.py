@@ -74,6 +74,10 @@ class Halts:
         """Whether writes are refused for a difference that may come of a request which replays leave out."""
         return any(map(self.is_in_force, self._after_omissions))
 
+    def may_differ_at(self, index: Index) -> bool:
+        """Say whether writes are refused because copies differ since that command, or since an earlier one."""
+        return any(halt.is_in_force and 0 < halt.ruling.since <= index for halt in self._all)
+
     def of(self, index: Index) -> Ruling | None:
         """Return because of what the command at `index` is refused, None if it is not."""
         return next((halt.ruling for halt in self._all if halt.first <= index <= halt.last), None)
