@@ -197,3 +197,26 @@ async def test_the_wrong_read_is_told_from_others_with_its_path(pages: Pages, tm
     wrong = await asyncio.to_thread(samples.differing, snapshot)
     assert wrong is not None
     assert (wrong.sample, str(wrong)) == (get("/find?id=7").head, "GET /find, its answer")
+
+
+@pytest.mark.parametrize(
+    ("saved", "restored"), [(b"[1.123456789012345678]", b"[1.1234567890123457]"), (b'{"7":1,"7":2}', b'{"7":2}')]
+)
+async def test_a_loss_does_not_pass_for_another_order_of_keys(
+    pages: Pages, tmp_path: Path, saved: bytes, restored: bytes
+) -> None:
+    samples, snapshot = Samples(pages.address, [f"GET *, {KEY_ORDER}"]), made(SnapshotStore(tmp_path, CLUSTER), 1)
+    samples.note(get("/balance"))
+    pages.page = http(saved, 200)
+    snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=await asyncio.to_thread(samples.take, 1))
+    pages.page = http(restored, 200)
+    assert str(await asyncio.to_thread(samples.differing, snapshot)) == f"GET /balance, {ANSWER}"
+
+
+async def test_an_equal_body_passes_however_an_older_snapshot_has_sorted_it(pages: Pages, tmp_path: Path) -> None:
+    samples, snapshot = Samples(pages.address), made(SnapshotStore(tmp_path, CLUSTER), 1)
+    samples.note(get("/balance"))
+    ((head, digest),) = await asyncio.to_thread(samples.take, 1)
+    older = Sample(head, digest[:HASH_BYTES] + bytes(HASH_BYTES) + digest[2 * HASH_BYTES :])
+    snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=(older,))
+    assert await asyncio.to_thread(samples.differing, snapshot) is None

@@ -394,6 +394,16 @@ def _of_documents(name: str, one: str, other: str, ignored: Sequence[str]) -> It
         yield from (place for place in found if place not in told)
 
 
+def with_sorted_keys(document: bytes) -> bytes:
+    """Return JSON in which only order, spacing and escapes are lost. Raises ValueError and RecursionError."""
+    parsed = json.loads(document, parse_float=_as_written, object_pairs_hook=_members)
+    return json.dumps(parsed, sort_keys=True).encode()
+
+
+def _as_written(number: str) -> float | str:
+    return float(number) if repr(float(number)) == number else _as_text(number)
+
+
 def _parsed(text: str) -> Any:
     return json.loads(text, parse_float=_exact, parse_int=_integer, parse_constant=_as_text, object_pairs_hook=_members)
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import http.client
-import json
 import re
 import socket
 import time
@@ -22,7 +21,7 @@ from outlive import limits
 from outlive.addresses import split_address
 from outlive.protocols.canonical import read_bytes
 from outlive.replica.answers import TRY_LATER
-from outlive.replica.difference import Difference
+from outlive.replica.difference import Difference, with_sorted_keys
 from outlive.replica.drivers import FinalResponse
 from outlive.replica.fatal_reads import FatalReads
 from outlive.replica.letters import MISSING_STATE
@@ -117,7 +116,7 @@ class Samples:
                 continue
             status, digest = self._ask_once_loaded(read_bytes(head, snapshot.index, b""), loaded_by)
             digest = digest[: len(expected)]  # an older snapshot has no hash of the type
-            if status not in _TURNED_AWAY and (status, digest) != (200, expected):
+            if status not in _TURNED_AWAY and (status, _exact(digest)) != (200, _exact(expected)):
                 reordered = status == 200 and digest[HASH_BYTES:] == expected[HASH_BYTES:]
                 at = KEY_ORDER if reordered else NO_ANSWER if status in _NOT_UP else ANSWER
                 place = place_of(head, at, is_sample=True)
@@ -197,8 +196,13 @@ def _digest(body: bytes, media_type: str) -> bytes:
     in_order = body
     if len(body) <= limits.SAMPLE_JSON_BYTES_MAX:
         with contextlib.suppress(ValueError, RecursionError):
-            in_order = json.dumps(json.loads(body), sort_keys=True).encode()
+            in_order = with_sorted_keys(body)
     return chunk_hash(body) + chunk_hash(in_order) + chunk_hash(media_type.encode())
+
+
+def _exact(digest: bytes) -> bytes:
+    """Return the hashes of body and type. An older snapshot may have another one for the same body with sorted keys."""
+    return digest[:HASH_BYTES] + digest[2 * HASH_BYTES :]
 
 
 def place_of(head: bytes, at: str = ANSWER, *, is_sample: bool = False) -> Difference:
