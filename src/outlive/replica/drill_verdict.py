@@ -113,8 +113,8 @@ class _Drill(NamedTuple):
     async def _explain(self, difference: Difference, replay: Replay, misread: Difference | None) -> DrillReport:
         """Say why a replay came to another state. Only "parted" stops all writes, so all else is ruled out first."""
         stand_in, start, end, log, living = self
-        if excuse := _excuse(replay, living, start.index, end.index):
-            return DrillReport("unclear", f"it found a difference in {difference}, but {excuse}")
+        if why := _why_not_comparable(replay, living, start.index, end.index):
+            return DrillReport("unclear", f"it found a difference in {difference}, but {why}")
         for state in (end, replay.state):  # it may be only the export that differs
             if lost := stand_in.between(state, (await stand_in.carry_on(state)).state):
                 return not_taken_back(lost)
@@ -164,7 +164,7 @@ def _let_through(replay: Replay, living: Mapping[Index, Outcome], log: Sequence[
     return ""
 
 
-def _excuse(replay: Replay, living: Mapping[Index, Outcome], start: Index, end: Index) -> str:
+def _why_not_comparable(replay: Replay, living: Mapping[Index, Outcome], start: Index, end: Index) -> str:
     """Say why a `contract` service may rightly come to something else than the `living` copy did, if it may."""
     if replay.told_index is None:
         return ""
