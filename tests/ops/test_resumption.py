@@ -105,14 +105,23 @@ def test_where_all_differ_the_largest_is_trusted_and_the_others_are_named(
     assert capsys.readouterr().out.count("differed from r2 in the state, and gets its state") == 2
 
 
-@pytest.mark.parametrize(("trust", "start", "warning"), [(None, 3, resumption.CONVERTED_BEFORE), ("log", 2, "")])
+@pytest.mark.parametrize(
+    ("trust", "has_newcomer", "start", "warning"),
+    [
+        (None, False, 3, resumption.CONVERTED_BEFORE),
+        ("log", False, 2, ""),
+        ("log", True, 3, resumption.CONVERTED_BEFORE + resumption.TOO_SHORT % "r3"),
+    ],
+)
 def test_a_mended_restore_reaches_the_copies_only_by_the_log(
-    left: Left, trust: Trust | None, start: int, warning: str
+    left: Left, trust: Trust | None, has_newcomer: bool, start: int, warning: str
 ) -> None:
     left.resume("passed", "snapshot")  # cuts the logs, as a deploy does
     lossy, cluster = Version(["two"], {}), left.cluster.cluster
     for replica in left.replicas:
         made(SnapshotStore(replica.directory / "snapshots", cluster), 3, b"[]", cluster=cluster, version=lossy.digest)
+    if has_newcomer:
+        left.replicas[2].drop_log()
     mended = resumption.Resumption(RunConfig(snapshot=SnapshotConfig(driver="http")), left.directory, print, trust)
     mended.prepare(msgspec.structs.replace(left.cluster, versions=[lossy]), Version(["three"], {}), keep_log=True)
     assert (left.replicas[0].held()[0].slot, mended.unchecked) == (start, warning)

@@ -49,9 +49,10 @@ NOT_BY_LOG = (
     " log is cut that far, see docs/snapshots.md, The cross-check; the log from before a deploy is in before-N"
 )
 CONVERTED_BEFORE = (
-    "the copies go on from the state that an earlier version made of the deployed snapshot, but a new member would"
+    "the copies go on from the state that an earlier version made of the deployed snapshot, but a new member may"
     " convert that anew - if you have changed how it is loaded since the deploy, run once with --trust log"
 )
+TOO_SHORT = "; that does not help while a log starts after the deploy (%s): see docs/new-version.md"
 MISSED_VERSION = "has missed a change of version, so it is rebuilt; its directories are in the newest"
 UNKNOWN_VERSION = (
     "warning: %s can't be read, so that copy's version is unknown - if its disk was away at the last deploy, run"
@@ -207,9 +208,12 @@ class Resumption:
 
     def _warn_of_old_conversion(self, cluster: ClusterInfo, version: Version) -> None:
         """A restore that has lost state at a deploy may be mended now. The snapshots since then still lack it."""
-        if any(one.has_old_conversion(version.digest) for one in startable(self._directory.stopped(cluster))):
-            self._note(f"warning: {CONVERTED_BEFORE}")
-            self.unchecked = self.unchecked or CONVERTED_BEFORE
+        replicas = startable(self._directory.stopped(cluster))
+        if deployed := [one.log_start() for one in replicas if one.has_old_conversion(version.digest)]:
+            short = [one.name for one in replicas if one.starts_after(max(deployed))]
+            warning = CONVERTED_BEFORE + (TOO_SHORT % ", ".join(short) if short else "")
+            self._note(f"warning: {warning}")
+            self.unchecked = self.unchecked or warning
 
     def _compare(self, cluster: ClusterInfo) -> None:
         try:

@@ -182,6 +182,12 @@ class Stopped(NamedTuple):
         with self._store() as store:
             return store.recover().base.slot
 
+    def starts_after(self, slot: Slot) -> bool:
+        """Say whether its log is known to be cut further than that."""
+        with contextlib.suppress(StorageBroken):  # its sidecar names the damage
+            return self.log_start() > slot
+        return False
+
     def has_old_conversion(self, version: str) -> bool:
         """Say whether the newest snapshot is neither of `version`, nor of the one at whose snapshot the log starts."""
         with contextlib.suppress(StorageBroken):  # its sidecar says so, and must not keep the others from starting
