@@ -189,3 +189,23 @@ async def test_a_contract_service_is_sent_no_sample_reads(tmp_path: Path, state:
     taken = await asyncio.to_thread(samples.take, 1)
     await service.stop()
     assert (len(taken), len(service.got)) == (count, 2 * count)
+
+
+@pytest.mark.parametrize(
+    ("path", "field", "is_sent"),
+    [
+        ("/inbox", "Accept: */*", False),
+        ("/x/inbox", "SCRIPT_NAME: /x", False),
+        ("/mark", "X-HTTP-Method-Override: HEAD", False),
+        ("/x/stock", "X-Script-Name: /x", True),
+    ],
+)
+async def test_no_sample_read_reaches_an_ordered_route(tmp_path: Path, path: str, field: str, is_sent: bool) -> None:
+    service = TinyService()
+    await service.start()
+    routes = [RouteConfig("/inbox", "ordered"), RouteConfig("/mark", "ordered", ["HEAD"])]
+    samples = compose.samples(config(tmp_path, routes=routes, app=AppConfig(service.address, ["app"])))
+    samples.hear([f"GET {path} HTTP/1.1\r\nHost: service\r\n{field}\r\n".encode()])
+    await asyncio.to_thread(samples.take, 1)
+    await service.stop()
+    assert bool(service.got) == is_sent

@@ -85,7 +85,7 @@ async def test_a_read_of_an_earlier_version_is_not_sent_once_it_is_ordered(pages
     snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=await asyncio.to_thread(before.take, 1))
     assert snapshot.manifest.samples
     pages.got.clear()
-    now = Samples(pages.address, is_read=lambda target: not target.startswith(b"/stock"))
+    now = Samples(pages.address, is_read=lambda head: not head.startswith(b"GET /stock"))
     now.hear(sample.head for sample in snapshot.manifest.samples)
     assert await asyncio.to_thread(now.differing, snapshot) is None
     assert await asyncio.to_thread(now.take, 2) == ()

@@ -25,7 +25,7 @@ from outlive.intercept.connection import Respond
 from outlive.intercept.policy import Mode, Route, RoutePolicy
 from outlive.intercept.private import PrivatePath
 from outlive.protocols.canonical import canonical_call
-from outlive.protocols.fields import METHOD_OVERRIDES, PREFIX_FIELDS, SAFE_METHODS
+from outlive.protocols.fields import METHOD_OVERRIDES, PREFIX_FIELDS, SAFE_METHODS, Field, split_fields
 from outlive.protocols.keys import MEANT, fingerprint_of, is_key, scoped_key
 from outlive.protocols.problems import code_of, problem
 from outlive.protocols.requests import Request
@@ -114,7 +114,8 @@ class Front:
         """Answer one request, now or later."""
         route = self._policy.match(request.method, request.target)
         answer = self._answer_here(request, route) or _refuse(request, route)
-        if answer is None and route.mode is not Mode.ORDERED and self._may_mean_an_ordered_route(request):
+        is_rerouted = answer is None and route.mode is not Mode.ORDERED and not _REROUTING.isdisjoint(request.values)
+        if is_rerouted and _may_be_ordered(self._policy, request.method, request.target, request.fields):
             answer = _bad_field("By a field that overrides its method or a part of its path, it may be a write.")
         if answer is not None:
             respond(answer, self._ours, False)
@@ -126,16 +127,6 @@ class Front:
             self._upgrade(request, None, respond)
         else:
             self._read(request, _READ_MODES[route.mode], respond)
-
-    def _may_mean_an_ordered_route(self, request: Request) -> bool:
-        """Say whether a service that heeds such fields may execute as a write what one copy alone would get."""
-        if _REROUTING.isdisjoint(request.values):
-            return False
-        named = {value.upper() for _, name, value in request.fields if name in METHOD_OVERRIDES}
-        if not all(map(bytes.isalpha, named)):  # services differ in which method they find in a list, or in quotes
-            return True
-        readings = itertools.product({request.method, *named}, _targets(request))
-        return any(self._policy.match(method, target).mode is Mode.ORDERED for method, target in readings)
 
     def _submit(self, request: Request, respond: Respond) -> None:
         key, fingerprint = None, b""
@@ -188,7 +179,8 @@ class Front:
         return None
 
     def _refuse_private(self, request: Request, route: Route) -> Outcome | None:
-        refusals = (path.refusal(target, route) for target in sorted(_targets(request)) for path in self._private)
+        targets = sorted(_targets(request.target, request.values))
+        refusals = (path.refusal(target, route) for target in targets for path in self._private)
         return next(filter(None, refusals), None)
 
     def _answer_reserved(self, request: Request) -> Outcome:
@@ -208,14 +200,31 @@ class Front:
         return Outcome(200, _JSON, msgspec.json.encode(state))
 
 
-def _targets(request: Request) -> set[bytes]:
+def is_read(policy: RoutePolicy, head: bytes) -> bool:
+    """Say whether the head of a call is one of a read. It may have come in under the routes of an earlier version."""
+    line, _, block = head.partition(b"\r\n")
+    (method, target, _), (fields, _) = line.split(b" "), split_fields(block)
+    mode = policy.match(method, target).mode
+    return mode in (Mode.READ, Mode.STALE) and not _may_be_ordered(policy, method, target, fields)
+
+
+def _may_be_ordered(policy: RoutePolicy, method: bytes, target: bytes, fields: list[Field]) -> bool:
+    """Say whether a service that heeds rerouting fields may execute as a write what one copy alone would get."""
+    named = {value.upper() for _, name, value in fields if name in METHOD_OVERRIDES}
+    if not all(map(bytes.isalpha, named)):  # services differ in which method they find in a list, or in quotes
+        return True
+    readings = itertools.product({method, *named}, _targets(target, {name: value for _, name, value in fields}))
+    return any(policy.match(*reading).mode is Mode.ORDERED for reading in readings)
+
+
+def _targets(target: bytes, values: dict[bytes, bytes]) -> set[bytes]:
     """Return the target, and what may be left of its path once the service has cut off the prefix that a field names.
 
     A server cuts the path as it was sent, and a middleware the decoded one.
     """
-    targets = {request.target}
-    for name in PREFIX_FIELDS.intersection(request.values):
-        path, value = request.target.partition(b"?")[0], request.values[name]
+    targets = {target}
+    for name in PREFIX_FIELDS.intersection(values):
+        path, value = target.partition(b"?")[0], values[name]
         for prefix in (value, value.rstrip(b"/")):
             decoded = _without_prefix(unquote_to_bytes(path), name, prefix)
             targets |= {_without_prefix(path, name, prefix), decoded.replace(b"%", b"%25").replace(b"?", b"%3F")}

@@ -25,8 +25,7 @@ from outlive.addresses import is_loopback, join_address, split_address
 from outlive.config import SidecarConfig, child_environment, route_policy
 from outlive.errors import Broken, Misuse, StorageBroken
 from outlive.intercept.connection import Deadlines
-from outlive.intercept.front import Front, FrontOptions
-from outlive.intercept.policy import Mode
+from outlive.intercept.front import Front, FrontOptions, is_read
 from outlive.intercept.server import HttpServer, ServerOptions
 from outlive.ops import drill
 from outlive.ops.mounts import enter_mounts
@@ -337,10 +336,8 @@ def samples(config: SidecarConfig) -> Samples:
 
     A `contract` service gets none: one that is given up as too slow could store its index after a later write's.
     """
-    policy, reads = route_policy(config.routes), () if config.state == "contract" else (Mode.READ, Mode.STALE)
-    return Samples(
-        config.app.address, config.snapshot.ignore, lambda target: policy.match(b"GET", target).mode in reads
-    )
+    policy, has_samples = route_policy(config.routes), config.state != "contract"
+    return Samples(config.app.address, config.snapshot.ignore, lambda head: has_samples and is_read(policy, head))
 
 
 def _front_url(address: str) -> str:

@@ -50,11 +50,11 @@ UNANSWERED = Probed(0, b"")
 class Samples:
     """Sample reads of the service at `address`, but for those that a pattern in `ignored` names.
 
-    `is_read` says whether a GET of a target changes nothing. One that did not in an earlier version may do so now.
+    `is_read` says by its head whether a GET changes nothing. A read of an earlier version may be a write now.
     """
 
     def __init__(
-        self, address: str, ignored: Sequence[str] = (), is_read: Callable[[bytes], bool] = lambda target: True
+        self, address: str, ignored: Sequence[str] = (), is_read: Callable[[bytes], bool] = lambda head: True
     ) -> None:
         self.fatal = FatalReads()
         self._address = split_address(address)
@@ -151,7 +151,7 @@ class Samples:
 
     def _may_ask(self, head: bytes) -> bool:
         is_barred = self.fatal.is_held_back(_line(head)) or self._is_ignored(place_of(head))
-        return self._is_read(head.split(b" ", 2)[1]) and not is_barred
+        return self._is_read(head) and not is_barred
 
     def _is_ignored(self, place: Difference) -> bool:
         return any(map(place.is_within, self._ignored))
