@@ -325,3 +325,8 @@ def test_an_inherited_variable_leads_to_the_stand_in(tmp_path: Path, monkeypatch
     assert told.env["DB"] == f"{told.state_dir}/a.db"
     assert "RETRY_MS" not in told.env
     assert told.env["LISTEN"] == "127.0.0.1:{port}"
+
+
+def test_a_cross_check_waits_for_a_write_as_long_as_a_living_copy_does(tmp_path: Path) -> None:
+    patient = msgspec.structs.replace(drilled(tmp_path, ["app"]), call_seconds=60)
+    assert drill.stand_in_config(patient, tmp_path / "drill", "cross-check").app.start_seconds == 60

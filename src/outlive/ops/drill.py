@@ -149,7 +149,7 @@ def stand_in_config(config: SidecarConfig, home: Path, job: Job = "drill") -> Si
             address=f"{ports.HOST}:{free.app}",
             command=in_command(app.command),
             env=dict(variable.split("=", 1) for variable in variables) | {"OUTLIVE_REPLICA": home.name},
-            start_seconds=max(app.start_seconds, step_seconds),
+            start_seconds=max(app.start_seconds, config.call_seconds, step_seconds),
             state_dir=state_dir,
             place=place,
             home=None if app.home is None else str(home),
