@@ -33,7 +33,8 @@ from outlive.types import Index, Membership, ReplicaId
 log = structlog.get_logger(room="replica")
 
 LEFT_OUT_MAX = 32
-PUT_OFF = "the service keeps being rebuilt after failed checkpoints, so the next ones are left out"
+PUT_OFF = "the service keeps being rebuilt before a checkpoint is complete, so the next ones are left out"
+PUT_OFF_HINT = "unless `outlive deadletter list` names the cause, see whether its export ends or hangs it"
 
 
 class Schedule(NamedTuple):
@@ -90,7 +91,7 @@ class Respite:
             self._to_leave_out = min(2**self._rebuilds - 1, LEFT_OUT_MAX)
             self._begun_in, self._rebuilds = None, self._rebuilds + 1
             if self._to_leave_out:
-                log.warning(PUT_OFF, left_out=self._to_leave_out, hint="see whether its export ends or hangs it")
+                log.warning(PUT_OFF, left_out=self._to_leave_out, hint=PUT_OFF_HINT)
         if not ready:
             return self._rebuilds > 0
         left, self._to_leave_out = self._to_leave_out, max(0, self._to_leave_out - 1)
@@ -237,6 +238,8 @@ class Checkpoints:
             self._why_failed = ""
             log.info("checkpoint", index=snapshot.index, bytes=snapshot.size, held_seconds=round(self._held_seconds, 4))
             self.on_taken(snapshot)
+        else:
+            log.info("checkpoint dropped: the service is rebuilt, or writes are refused", index=facts.base.index)
 
     async def _written(self, facts: Facts, stretch: int) -> Snapshot | None:
         """Return a new snapshot; None if the service may have been another one by the time its state was read."""
