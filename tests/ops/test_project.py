@@ -482,3 +482,11 @@ def test_code_that_is_imported_from_a_hidden_directory_is_compared(project: Path
     if "linked" in command:
         (project / "linked.js").symlink_to(".build/app.js")
     assert ".build/library" in Project(project, large=False).copy(project.parent / "copy", command.split())
+
+
+@pytest.mark.parametrize("name", ["pages", "."])
+def test_a_directory_has_the_same_time_in_each_run(project: Path, name: str) -> None:
+    write(project, "pages/index.html")
+    os.utime(project / name, (1, 1))
+    Project(project, large=False).copy(project.parent / "copy")
+    assert (project.parent / "copy" / name).stat().st_mtime == 1

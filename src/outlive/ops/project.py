@@ -4,8 +4,8 @@
                 a second link to the same leads to that copy
     linked      .venv, venv and node_modules: large, and bound to their path. Copies read the user's own, but for
                 packages of the project itself that are installed there
-    left out    .git, __pycache__, Python's caches, what runs keep, files that our own output goes to, sockets and
-                pipes, and links to nothing outside
+    left out    .git, __pycache__, Python's caches, what runs keep, files that our own output goes to, sockets,
+                pipes and devices, and links to nothing outside
 
 Each copy of the service gets a place of its own made from this copy before it starts (`replica/place.py`), so that what
 the user edits meanwhile changes none of them. Paths into the project, on the command line and in the environment, lead
@@ -141,7 +141,8 @@ class Project:
                     shutil.copy2(source, to / name)
                     digests[_shown(name)] = _digest(to / name)
             for source, copy in reversed(directories):
-                shutil.copymode(source, copy)  # only now: it may forbid to write there
+                shutil.copystat(source, copy)  # only now: it may forbid to write there
+            os.utime(to, ns=(self.root.stat().st_mtime_ns,) * 2)
         except OSError as error:
             raise _unreadable(error) from error
         digests.pop(PROJECT_FILE, None)
