@@ -186,3 +186,13 @@ def test_a_kept_log_is_not_left_unchecked_in_silence_if_the_driver_is_forgotten(
     resumed = resumption.Resumption(RunConfig(), left.directory, notes.append, None)
     resumed.check_kept_log(left.cluster, Version(["two"], {}), {})
     assert ["this run has no drills" in note for note in notes] == [True]
+
+
+@pytest.mark.parametrize("now", [VERSION, Version(["two"], {})])
+def test_nor_if_there_is_no_snapshot(left: Left, now: Version) -> None:
+    notes: list[str] = []
+    for replica in left.replicas:
+        replica.held()[0].path.unlink()
+    resumed = resumption.Resumption(RunConfig(), left.directory, notes.append, None)
+    resumed.check_kept_log(resumed.prepare(left.cluster, now, keep_log=True), now, {})
+    assert notes == ([] if now == VERSION else [f"warning: {resumption.ONLY_ANSWERS}"])

@@ -59,6 +59,9 @@ UNKNOWN_VERSION = (
     " `outlive members replace %s`"
 )
 LOG_NOT_CHECKED = "this version could not be checked against the log: %s - see that it stores old writes as before"
+ONLY_ANSWERS = (
+    "there is no snapshot, so only this version's answers to old writes are checked - see that it stores them as before"
+)
 GONE_HINT = (
     "mount its disk; if that is lost, first run the last version, and `outlive members remove %s`; if most are lost,"
     " see docs/membership.md; --fresh drops all data"
@@ -121,8 +124,11 @@ class Resumption:
         """
         if self._trust or self._run.state == "contract":
             return
-        replicas = [one for one in startable(self._directory.stopped(cluster)) if one.snapshot()]
+        stopped = startable(self._directory.stopped(cluster))
+        replicas = [one for one in stopped if one.snapshot()]
         newest = newest_snapshot(replicas)
+        if newest is None and self.replays_other_version and not all(one.is_unused() for one in stopped):
+            self._note(f"warning: {ONLY_ANSWERS}")
         if newest is None or (taker := newest.manifest.version) == version.digest:
             return
         if cluster.snapshots_doubted or leaves_state_out(replicas, taker, self._ignored):
