@@ -6,7 +6,7 @@ deploy rests on its export. Sample reads only show what clients have read lately
 So two stand-ins execute the same log, and one is restarted from its export on the way and at the end. A counter that
 the export forgets shows in what the next write answers or stores, and a name that was taken in a refusal that turns
 into a success. Other data shows when both are *probed*: by the sample reads, and a GET of the paths that were written
-to. No living copy gets that GET, for some handlers take any method for a write.
+to, or that answers lead to. No living copy gets that GET, for some handlers take any method for a write.
 
 The one that was never restarted also has to come to the last snapshot's state. Nothing else checks that snapshot, and
 it may be wrong at all copies alike: a service that got SIGTERM with its sidecar may have closed its store already.
@@ -58,6 +58,8 @@ _FOR_THE_WRITE = re.compile(rb"^(?:content-[\w-]+|if(?:-[\w-]+)?|range|prefer):.
 """With a write's conditions, a probe would get 304 or 412 whatever the service holds."""
 _IN_THE_SNAPSHOT = {"one": " (the snapshot has less)", "other": " (the snapshot has more)", "": ""}
 _AN_ID = re.compile(rb"/[^/]*\d[^/]*")
+_LOCATION = re.compile(rb"^location: *(?:(?:https?:)?//[^/?#\s]*)?+(/[^?#\x00- \x7f-\xff]+)[?#\r]", re.I | re.M)
+"""Finds the path that an answer leads to, unless that is relative or the root."""
 Straight = tuple[Replay, Sequence[bytes]]
 """A replay without a restart, and the probes that it answered."""
 
@@ -73,6 +75,8 @@ class Kind(NamedTuple):
     """The same for the last such write that was refused after a success; 0 if there is none."""
     switch_batch: Index = 0
     """The same for the last one that came right after a write of another kind, in an earlier batch."""
+    location: bytes = b""
+    """The path that the answer to the last one leads to. An upload may show nowhere else."""
 
 
 async def cross_check(
@@ -327,7 +331,7 @@ def kinds_of_writes(log: Sequence[Delivered], end: Index, living: Mapping[Index,
                 kind = kinds.pop(name, Kind(command, batch, batch))
                 if previous != name and kinds[previous].last_batch < batch:
                     kind = kind._replace(switch_batch=batch)
-                kinds[name] = kind._replace(last=command, last_batch=batch)
+                kinds[name] = kind._replace(last=command, last_batch=batch, location=_location(living.get(index)))
             elif is_lasting_refusal(living[index].status) and name in kinds and kinds[name].first_batch < batch:
                 kinds[name] = kinds[name]._replace(refusal_batch=batch)
     return [*kinds.values()][-KINDS_MAX:]
@@ -355,8 +359,17 @@ def restarts_for(kinds: Sequence[Kind], middle: Index = 0) -> list[Index]:
 
 def probes_for(kinds: Sequence[Kind]) -> list[bytes]:
     """Return the heads of reads. They have the fields of a write, for they may take the same login."""
-    heads = {path: kind.last.head.partition(b"\r\n")[2] for kind in kinds for path in _with_parents(_path(kind.last))}
+    heads = {
+        path: kind.last.head.partition(b"\r\n")[2]
+        for kind in kinds
+        for path in filter(None, (*_with_parents(_path(kind.last)), kind.location))
+    }
     return [b"GET %b HTTP/1.1\r\n%b" % (path, _FOR_THE_WRITE.sub(b"", fields)) for path, fields in heads.items()]
+
+
+def _location(outcome: Outcome | None) -> bytes:
+    found = None if outcome is None else _LOCATION.search(outcome.head)
+    return found[1] if found else b""
 
 
 def _path(command: Command) -> bytes:
