@@ -15,6 +15,6 @@ its front door and its store; simulated are time, network, disks, services, clie
 - `kits` names the cores; `world` puts one seed together, `run` runs many and reports, `minimise` makes a failure small,
   and `planted` shows that bugs are found
 
-Restore drills and the state modes `directory` and `contract` are not simulated: tests with real processes cover them.
+Restore drills, the drivers themselves and state `contract` are not simulated: tests with real processes cover them.
 It refuses to vouch for a run in which nothing was chosen, or for a batch in which a class of faults struck too seldom.
 """
