@@ -383,15 +383,24 @@ async def test_a_write_that_goes_otherwise_at_both_stand_ins_is_named(tmp_path: 
 @pytest.mark.parametrize(
     ("location", "paths"),
     [
-        (b"/files/a.png?new=1", [b"/files/a.png"]),
+        (b"/file?id=1#top", [b"/file?id=1"]),
         (b"https://shop:8000/files/a%20b", [b"/files/a%20b"]),
-        *((odd, []) for odd in (b"/", b"//shop", b"https://shop/", b"a.png", b"/files/a b")),
+        *((odd, []) for odd in (b"/", b"/?saved", b"//shop", b"https://shop/", b"a.png", b"/files/a b")),
     ],
 )
 async def test_the_path_that_an_answer_leads_to_is_read(tmp_path: Path, location: bytes, paths: list[bytes]) -> None:
     answers = {1: Outcome(303, b"Vary: Accept\r\nLocation: %b\r\n" % location, b"")}
     kinds = kinds_of_writes(Checked(tmp_path, [b"/upload"]).log, 1, answers)
     assert [head.split()[1] for head in probes_for(kinds)] == [b"/upload", *paths]
+
+
+def test_the_redirect_of_a_login_replaces_no_probe() -> None:
+    note, login = (
+        msgspec.structs.replace(command(1), head=head)
+        for head in (b"POST /notes HTTP/1.1\r\nCookie: me\r\n", b"POST /login HTTP/1.1\r\n")
+    )
+    probes = probes_for([Kind(note, 0, 0), Kind(login, 1, 1, location=b"/notes")])
+    assert b"GET /notes HTTP/1.1\r\nCookie: me\r\n" in probes
 
 
 async def test_the_paths_above_a_write_keep_its_last_slash(tmp_path: Path) -> None:

@@ -58,8 +58,8 @@ _FOR_THE_WRITE = re.compile(rb"^(?:content-[\w-]+|if(?:-[\w-]+)?|range|prefer):.
 """With a write's conditions, a probe would get 304 or 412 whatever the service holds."""
 _IN_THE_SNAPSHOT = {"one": " (the snapshot has less)", "other": " (the snapshot has more)", "": ""}
 _AN_ID = re.compile(rb"/[^/]*\d[^/]*")
-_LOCATION = re.compile(rb"^location: *(?:(?:https?:)?//[^/?#\s]*)?+(/[^?#\x00- \x7f-\xff]+)[?#\r]", re.I | re.M)
-"""Finds the path that an answer leads to, unless that is relative or the root."""
+_LOCATION = re.compile(rb"^location: *(?:(?:https?:)?//[^/?#\s]*)?+(/(?!\?)[^#\x00- \x7f-\xff]+)[#\r]", re.I | re.M)
+"""Finds the path and query that an answer leads to, unless that is relative, the root, or not ASCII."""
 Straight = tuple[Replay, Sequence[bytes]]
 """A replay without a restart, and the probes that it answered."""
 
@@ -358,13 +358,17 @@ def restarts_for(kinds: Sequence[Kind], middle: Index = 0) -> list[Index]:
 
 
 def probes_for(kinds: Sequence[Kind]) -> list[bytes]:
-    """Return the heads of reads. They have the fields of a write, for they may take the same login."""
-    heads = {
-        path: kind.last.head.partition(b"\r\n")[2]
-        for kind in kinds
-        for path in filter(None, (*_with_parents(_path(kind.last)), kind.location))
-    }
-    return [b"GET %b HTTP/1.1\r\n%b" % (path, _FOR_THE_WRITE.sub(b"", fields)) for path, fields in heads.items()]
+    """Return the heads of reads. They have the fields of a write, for they may take the same login.
+
+    A path that an answer leads to is read on top of the others: a login leads to a page that its own fields can't open.
+    """
+    written = {path: kind for kind in kinds for path in _with_parents(_path(kind.last))}
+    led_to = [(kind.location, kind) for kind in kinds if kind.location]
+    return [*dict.fromkeys(_probe(target, kind.last) for target, kind in (*written.items(), *led_to))]
+
+
+def _probe(target: bytes, write: Command) -> bytes:
+    return b"GET %b HTTP/1.1\r\n%b" % (target, _FOR_THE_WRITE.sub(b"", write.head.partition(b"\r\n")[2]))
 
 
 def _location(outcome: Outcome | None) -> bytes:
