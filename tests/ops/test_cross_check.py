@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from tests.ops.test_drill import NOTES, drilled
 from tests.replica.parts import batch_of, command
-from tests.storage.made import made
+from tests.storage.made import CLUSTER, made
 from tests.storage.spoiling import BALLOT
 
 from outlive import limits
@@ -19,6 +19,7 @@ from outlive.consensus.core import Persist
 from outlive.errors import IdentityRefused
 from outlive.intercept.policy import Mode
 from outlive.ops import compose, cross_check
+from outlive.ops.stand_in import _start_for
 from outlive.ops.version import Stopped
 from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.sessions import SessionTable
@@ -228,3 +229,14 @@ def test_a_later_snapshot_does_not_excuse_a_log_that_leads_elsewhere(tmp_path: P
         made(snapshots, slot, b'["old"]', SessionTable().dump(), cluster=cluster, version="one")
     (note,) = notes_on(replica, "POST /like")
     assert "not what the log leads to" in note
+
+
+@pytest.mark.parametrize(("second", "last", "start"), [("new", 9, 1), ("other", 9, 3), ("new", 2000, 3)])
+def test_the_check_goes_back_to_the_deployed_snapshot(tmp_path: Path, second: str, last: int, start: int) -> None:
+    """Not over the writes of another version, nor if that is far."""
+    store = SnapshotStore(tmp_path, CLUSTER)
+    given = [
+        made(store, slot, version=version) for slot, version in {1: "old", 2: second, 3: "new", last: "new"}.items()
+    ]
+    found = _start_for(given[-1], given[::-1], log_start=1)
+    assert (found and found.slot) == start

@@ -154,16 +154,16 @@ async def _cross_checked(
 def _start_for(end: Snapshot, given: Sequence[Snapshot], log_start: Slot) -> Snapshot | None:
     """Return the snapshot from which `end` is checked; None for the beginning of the log.
 
-    It is the earliest start of the same version within CHECKED_COMMANDS, or else the snapshot before.
-    Another version's may lack state, which both stand-ins would then lack too. If the one before is such, they start as
-    far back as the log reaches, as the living copy may have.
+    It is the earliest start of the same version within CHECKED_COMMANDS, or else the snapshot before. The snapshot that
+    it was deployed on is such a start. Any later one of another version may lack state, which both stand-ins would then
+    lack too. If the one before is such, they start as far back as the log reaches, as the living copy may have.
     """
     earlier = [snapshot for snapshot in given if log_start <= snapshot.slot and snapshot.index < end.index]
     own = [*itertools.takewhile(lambda one: one.manifest.version == end.manifest.version, earlier)]
-    if not own:
-        return earlier[-1] if earlier and log_start else None
-    if own == earlier and not log_start and end.index <= CHECKED_COMMANDS:
-        return None
+    first = earlier[-1] if earlier and log_start else None
+    is_own_log = all(one in own or (log_start and one.slot == log_start) for one in earlier)
+    if not own or (is_own_log and end.index - (first.index if first else 0) <= CHECKED_COMMANDS):
+        return first
     return next((one for one in reversed(own) if end.index - one.index <= CHECKED_COMMANDS), own[0])
 
 
