@@ -49,6 +49,14 @@ def test_a_later_halt_because_of_the_same_command_is_widened_to_the_one_that_com
     assert (halts.end(30, 4), halts.in_force) == (2, None)
 
 
+def test_a_later_note_about_the_same_command_may_show_that_copies_parted_earlier() -> None:
+    halts = Halts([])
+    halts.begin(10, Ruling(7, "differs", "body", 7))
+    halts.begin(11, Ruling(7, "differs", "their state", 4))
+    assert halts.may_differ_at(5)
+    assert (halts.of(10), halts.end(20, 7)) == (Ruling(7, "differs", "body", 4), 4)
+
+
 def test_a_halt_that_ends_at_once_refuses_nothing() -> None:
     halts = Halts(())
     halts.begin(21, Ruling(7, "differs"))

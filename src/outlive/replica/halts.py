@@ -99,7 +99,7 @@ class Halts:
         """Refuse everything from `first` on.
 
         A command has one halt in force at most. If that starts later, it is widened. Otherwise what lies between would
-        be neither agreed nor set aside, for ever.
+        be neither agreed nor set aside, for ever. It also takes the earlier `since`, or a retrial would start too late.
         """
         if blames_snapshot(ruling.differing):
             self._put_down_to_snapshots.add(ruling.blamed)
@@ -108,8 +108,8 @@ class Halts:
         if not self.is_in_force(ruling.blamed):
             self._all.append(_Halt(first, FOR_EVER, ruling))
         for place, halt in enumerate(self._all):
-            if halt.is_in_force and halt.ruling.blamed == ruling.blamed and first < halt.first:
-                self._all[place] = _Halt(first, FOR_EVER, halt.ruling.differing_since(ruling.since))
+            if halt.is_in_force and halt.ruling.blamed == ruling.blamed:
+                self._all[place] = _Halt(min(first, halt.first), FOR_EVER, halt.ruling.differing_since(ruling.since))
 
     def end(self, at: Index, blamed: Index) -> Index:
         """Have the note at index `at` end what began because of the command at `blamed`.
