@@ -17,6 +17,7 @@ from outlive.errors import LogsDiffer, StorageBroken
 from outlive.replica import kept_ledger
 from outlive.replica.answers import NOT_EXECUTED, SAID_503, UNKNOWN, WrongAnswer, to_request
 from outlive.replica.notes import FOR_EVER, Electorate
+from outlive.replica.peers import CODEC, Answers
 from outlive.types import ReplicaId
 
 ONE, TWO, THREE = map(ReplicaId, (1, 2, 3))
@@ -481,6 +482,19 @@ def test_a_replica_ends_if_its_log_lacks_a_request_that_a_peer_says_was_answered
         three_.give(*answers_to(b"two", 1))
     with pytest.raises(LogsDiffer, match="to have that checked again"):
         three_.restart()
+
+
+def test_nothing_is_taken_on_the_word_of_a_peer_with_another_log(crowd: Crowd) -> None:
+    one, two, _ = three(crowd)
+    for copy in (one, two):
+        copy.give(*answers_to(b"one", 1))
+    crowd.away = {THREE}
+    crowd.pass_time()
+    kind = one.agreement.kind
+    one.hear(THREE, CODEC.encode(Answers(1, b"".join(answers_to(b"two", 3)), 3, 1, 0, kind, b"")))
+    assert not one.agreement.is_peer_past(2)
+    one.hear(THREE, CODEC.encode(Answers(501, b"", 500, 400, 0, kind, b"")))
+    assert one.agreement.agreed == 1
 
 
 def test_two_replicas_with_different_logs_do_not_go_on_without_the_third(crowd: Crowd) -> None:

@@ -364,7 +364,7 @@ class Agreement:
 
     def _ignore(self, peer: Peer) -> None:
         """Go on without a peer that has another log. Raises LogsDiffer if no majority may have the same as we."""
-        peer.told = Ledger(peer.agreed + 1)
+        peer.ignore_after(self.agreed)
         electorate = self._ahead.electorate
         others = {replica for replica, one in self._peers.items() if one.has_other_log}
         company = [voter for voter in electorate.voters if voter not in others and self._peers.is_here(voter)]

@@ -87,6 +87,11 @@ class Peer:
         """Return what it told from `first` on; nothing if that begins later."""
         return self.told.run(first, last) if self.told.first <= first else b""
 
+    def ignore_after(self, index: Index) -> None:
+        """Take it to know nothing after `index`: it is neither asked for that, nor believed that it is gone."""
+        self.agreed = min(self.agreed, index)
+        self.told = Ledger(self.agreed + 1)
+
     def hold_to(self, agreed: Ledger, last: Index, *, retries: bool = False) -> None:
         """Let go of what is agreed, up to `last`; and of all that it told, if it answered otherwise there.
 
@@ -128,8 +133,7 @@ class Peers(dict[ReplicaId, Peer]):
     def may_tell(self, index: Index, voters: int) -> bool:
         """Say whether one can tell the agreed answer at `index`, or too few of so many voters are heard to know."""
         here = self.here()
-        knowing = (peer for peer in here if peer.oldest <= index <= peer.agreed and not peer.has_other_log)
-        return any(knowing) or len(here) < voters // 2
+        return any(peer.oldest <= index <= peer.agreed for peer in here) or len(here) < voters // 2
 
     def median_ms(self, own_ms: int) -> int:
         """Return the median of all wall clocks."""
