@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import errno
+import hashlib
 import os
 import shutil
 import subprocess
@@ -137,6 +138,17 @@ def attributes(path: Path) -> dict[bytes, bytes]:
             raise
         return {}
     return {os.fsencode(name.removeprefix("user.")): os.getxattr(path, name) for name in names}
+
+
+def file_hash(path: Path) -> str:
+    """Return the SHA-256 of a file. Raises OSError."""
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def as_text(name: str | Path) -> str:
+    """Return a file's name so that it can be printed: Linux allows names that are not UTF-8."""
+    return os.fsencode(name).decode(errors="backslashreplace")
 
 
 def sync_file_system(path: Path) -> None:

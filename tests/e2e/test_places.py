@@ -73,6 +73,18 @@ def test_a_path_leads_to_the_same_file_at_every_copy(clusters: Clusters) -> None
 
 
 @pytest.mark.slow  # it takes root, too
+def test_a_service_that_gives_up_root_may_write_where_it_did_in_the_project(clusters: Clusters, project: Path) -> None:
+    for path in (project, project / "todo.db"):
+        shutil.chown(path, "nobody")
+    app = project / "app.py"
+    app.write_text(app.read_text().replace("database = ", f"os.setuid({project.stat().st_uid})\ndatabase = "))
+    cluster = clusters.start([sys.executable, "app.py"], project=project)
+    with Client(cluster.urls()[0]) as client:
+        assert client.ask("POST", "/", b"one").status == 200
+    eventually(lambda: kept(cluster) == [["one"]] * 3, 10, "every copy holds the row")
+
+
+@pytest.mark.slow  # it takes root, too
 def test_no_path_lets_a_copy_or_a_hook_write_to_the_users_project(clusters: Clusters, project: Path) -> None:
     """The path stands in a file, as in one with settings, where nothing can change it."""
     (project / ".venv").mkdir()

@@ -174,7 +174,7 @@ def test_a_home_is_copied_only_on_demand_and_the_root_never(project: Path, monke
 
 def test_a_full_disk_is_no_misuse(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whoever ends for misuse is not started again, though there may be room by then."""
-    monkeypatch.setattr(shutil, "copy2", lambda source, to: Path("/dev/full").write_bytes(b"a"))
+    monkeypatch.setattr(shutil, "copyfile", lambda source, to: Path("/dev/full").write_bytes(b"a"))
     with pytest.raises(StorageBroken, match="No space left"):
         Project(project, large=False).copy(project.parent / "copy")
 

@@ -14,6 +14,7 @@ from pathlib import Path
 import structlog
 
 from outlive.addresses import is_loopback, join_address
+from outlive.durable import as_text
 from outlive.files.open_files import descriptors, is_hidden
 from outlive.replica.listeners import UNSEEN, listening
 from outlive.replica.place import Place
@@ -54,7 +55,7 @@ class Warnings:
             return
         shown = self._shown and real(self._shown)
         files, addresses = strays(pids, self._work, shown), open_addresses(pids)
-        new = map(_as_text, sorted(files - self._named))
+        new = map(as_text, sorted(files - self._named))
         self.files = [*self.files, *new][:NAMED_MAX]
         for file in sorted(files - self._named):
             log.warning(NOT_REPLICATED, file=file, hint=ELSEWHERE)
@@ -98,7 +99,7 @@ class LeftFiles:
         found: dict[str, str] = {}
         for name in names:
             if len(found) < NAMED_MAX and os.path.isfile(file := f"{self._place.directory}/{name}"):
-                found.setdefault(name.partition("/")[0], _as_text(file))
+                found.setdefault(name.partition("/")[0], as_text(file))
         self.files = [*found.values()]
         for top, file in found.items():
             self._warn_once(top, NOT_REPLICATED, file=file, hint=ELSEWHERE)
@@ -107,10 +108,6 @@ class LeftFiles:
         if top not in self._named and len(self._named) < NAMED_MAX:
             self._named.add(top)
             log.warning(what, **details)
-
-
-def _as_text(file: str) -> str:
-    return os.fsencode(file).decode(errors="backslashreplace")
 
 
 def strays(pids: Iterable[int], work: Path, shown: Path | None = None) -> set[str]:

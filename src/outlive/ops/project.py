@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import hashlib
 import itertools
 import os
 import re
@@ -32,7 +31,7 @@ from typing import NamedTuple
 from outlive import limits
 from outlive.addresses import split_address
 from outlive.config import PROJECT_FILE
-from outlive.durable import below, remove_tree
+from outlive.durable import as_text, below, file_hash, remove_tree
 from outlive.errors import Misuse, StorageBroken
 from outlive.ops.rundir import is_run_directory
 from outlive.replica.place import CACHE
@@ -131,17 +130,19 @@ class Project:
                 if link is not None:
                     (to / name).symlink_to(link)
                     if not is_library and source != self._files:  # as in current -> releases/2
-                        digests[_shown(name)] = f"link to {_shown(link)}"
+                        digests[as_text(name)] = f"link to {as_text(link)}"
                 elif source.is_dir():
                     (to / name).mkdir()
                     directories.append((source, to / name))
                     if not is_library:  # a service may store only where it finds the directory
-                        digests[f"{_shown(name)}/"] = "empty"
+                        digests[f"{as_text(name)}/"] = "empty"
                 else:
-                    shutil.copy2(source, to / name)
-                    digests[_shown(name)] = _digest(to / name)
+                    shutil.copyfile(source, to / name)
+                    _copy_metadata(source, to / name)
+                    digests[as_text(name)] = _digest(to / name)
             for source, copy in reversed(directories):
-                shutil.copystat(source, copy)  # only now: it may forbid to write there
+                _copy_metadata(source, copy)  # only now: it may forbid to write there
+            _copy_owner(self.root, to)
             os.utime(to, ns=(self.root.stat().st_mtime_ns,) * 2)
         except OSError as error:
             raise _unreadable(error) from error
@@ -279,6 +280,21 @@ class Project:
         return None if first == source else os.path.relpath(first, source.parent)
 
 
+def _copy_metadata(source: Path, copy: Path) -> None:
+    _copy_owner(source, copy)  # first, since that clears the setuid bit
+    shutil.copystat(source, copy)
+
+
+def _copy_owner(source: Path, copy: Path) -> None:
+    """A service that gives up root must find its files its own. Only root may do this, and not for every user."""
+    status = source.stat()
+    try:
+        os.chown(copy, status.st_uid, status.st_gid)
+    except OSError as error:
+        if error.errno not in (errno.EPERM, errno.EINVAL):  # the second: unknown in this user namespace
+            raise
+
+
 def _compared(digests: Mapping[str, str], copy: Path, command: Sequence[str]) -> dict[str, str]:
     """Return those of what is not hidden, is named by the command, or has a visible link: current -> .releases/2."""
     tops, real, found = ["", *_named_by(command, digests)], os.path.realpath(copy), {}
@@ -293,13 +309,13 @@ def _compared(digests: Mapping[str, str], copy: Path, command: Sequence[str]) ->
                     if NOT_COMPARED.search(target) and target not in tops:
                         tops.append(target)
                 if end[1:] != os.path.normpath(Path(name).parent / os.readlink(copy / name)):
-                    found[name] += f", and on to {_shown(end)}"  # a link on the way may be hidden
+                    found[name] += f", and on to {as_text(end)}"  # a link on the way may be hidden
     return found
 
 
 def _named_by(command: Sequence[str], names: Iterable[str]) -> list[str]:
     """Return the hidden directories that the command names, as in `node .output/server/index.mjs`."""
-    text = _shown(" ".join(command))
+    text = as_text(" ".join(command))
     hidden = (name for name in names if name.endswith("/") and Path(name).name.startswith("."))
     return sorted(name for name in hidden if re.search(AS_A_NAME % re.escape(Path(name).name), text))
 
@@ -392,8 +408,7 @@ def _without_odd_link(text: str, root: Path) -> str:
 
 def _digest(path: Path) -> str:
     """Of all its rights only that to execute counts: the others depend on who has checked it out."""
-    with path.open("rb") as file:
-        contents = hashlib.file_digest(file, "sha256").hexdigest()
+    contents = file_hash(path)
     return f"{contents}, executable" if path.stat().st_mode & stat.S_IXUSR else contents
 
 
@@ -406,11 +421,6 @@ def own_words(words: Iterable[str], home: Path, root: Path, place: str) -> list[
 def with_port(words: Iterable[str], address: str) -> list[str]:
     """Fill in `{port}`. That is done last, since the stand-in of a drill runs the same words with another port."""
     return [word.replace("{port}", str(split_address(address)[1])) for word in words]
-
-
-def _shown(name: str) -> str:
-    """Return a file's name as text, which Linux does not ask for."""
-    return os.fsencode(name).decode(errors="backslashreplace")
 
 
 def _inode(found: os.stat_result) -> Inode:

@@ -22,7 +22,16 @@ from typing import NamedTuple
 import msgspec
 
 from outlive.consensus.core import Persist
-from outlive.durable import copy_tree, discard_tree, empty_directory, fsync_path, remove_tree, sync_file_system
+from outlive.durable import (
+    as_text,
+    copy_tree,
+    discard_tree,
+    empty_directory,
+    file_hash,
+    fsync_path,
+    remove_tree,
+    sync_file_system,
+)
 from outlive.errors import StorageBroken
 from outlive.ordering import Delivered
 from outlive.ordering.history import History
@@ -369,17 +378,14 @@ def replace_project(project: Path, draft: Path, homes: Iterable[Path]) -> str:
             discard_tree(place)
     discard_tree(project)
     draft.rename(project)
-    return os.fsencode(_listed(changed)).decode(errors="backslashreplace")
+    return as_text(_listed(changed))
 
 
-def _contents(path: Path) -> Path | bytes | None:
+def _contents(path: Path) -> Path | str | None:
     """Return what stands for a link or a file. Times don't count: a build writes the same files again."""
     if path.is_symlink():
         return path.readlink()
-    if not path.is_file():
-        return None
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").digest()
+    return file_hash(path) if path.is_file() else None
 
 
 def _listed(names: Sequence[str]) -> str:
