@@ -1,4 +1,4 @@
-"""Every bound, with its unit and its reason. Relations between bounds are asserted on import.
+"""The bounds that modules share, with their units and reasons. Relations between them are asserted on import.
 
 Names end in the unit and the sense of the bound. What an operator may change is a setting whose default is taken from
 here.
@@ -147,7 +147,7 @@ REPROPOSE_SECONDS = 1.0
 """How long a command may stay unseen before it is proposed again under its id: a lost Forward or a dead leader."""
 
 UNPROPOSED_SECONDS_MAX = 2.0
-"""A command that could not be proposed for so long is answered `not_proposed`: an election takes half of that."""
+"""After so long without a proposal, or without its copy, a client may try elsewhere. An election takes half of that."""
 
 LETTERS_MAX = 100
 """Dead letters kept for the operator: each may be as large as a request."""
