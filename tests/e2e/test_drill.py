@@ -156,6 +156,24 @@ def test_chance_that_no_answer_shows_is_found_in_the_state_and_no_write_follows(
     assert {one["log_begins"] for one in found} == {0}
 
 
+def test_a_copy_that_a_drill_finds_changed_answers_no_reads_though_it_is_the_oldest(clusters: Clusters) -> None:
+    noted = Noted(clusters)
+    for name in ("r2", "r3"):
+        noted.cluster.kill(name, "app")
+    noted.cluster.wait_ready()
+    with Client(noted.cluster.replica("r1").app_url) as app:
+        assert app.ask("POST", "/notes", b"past the sidecar").status == 200
+    noted.until_refused()
+
+    def readers() -> list[str]:
+        return [one["name"] for one in statuses(noted.cluster) if one["answers_all_reads"]]
+
+    eventually(lambda: readers() in (["r2"], ["r3"]), 10, "a sound copy answers all reads")
+    for url in noted.cluster.urls():
+        with Client(url) as client:
+            assert json.loads(client.ask("GET", "/notes").body) == [{"text": TEXT.decode()}] * noted.count
+
+
 def test_a_contract_copy_that_has_lost_a_write_is_found_and_gets_it_back(clusters: Clusters) -> None:
     """Its disk has lost a note, and it still tells its index."""
     noted = Noted(clusters, contract=True)

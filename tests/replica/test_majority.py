@@ -203,7 +203,7 @@ async def test_parted_states_halt_writes_though_the_snapshot_ends_at_a_dropped_l
     for one in three.views.values():
         one.record(2, command(2), Outcome(502, b"", b""), NOT_EXECUTED, more=False)
     await until(lambda: view.agreement.agreed == 2)
-    view.disown_state(2, "their state at /id", 0)
+    view.disown_state(2, "their state at /id", 0, TWO)
     await until(lambda: view.rulings.halting)
     assert view.rulings.halting == Ruling(1, "differs", "their state at /id", 1)
 
@@ -212,7 +212,7 @@ async def test_a_drills_words_are_kept_though_the_snapshot_ends_at_an_operators_
     view = Three(tmp_path, 1).views[ONE]
     view.rulings.tell(SetAside(1, has_retrial=True))
     await until(lambda: 2 in view.rulings.retrials)
-    view.disown_state(2, f"their state at /id ({MISSING_STATE})", 0)
+    view.disown_state(2, f"their state at /id ({MISSING_STATE})", 0, TWO)
     await until(lambda: view.rulings.halting)
     assert view.rulings.halts.snapshots_suspected
 

@@ -69,8 +69,12 @@ class Readers(Three):
             await asyncio.sleep(limits.ANSWERS_BEAT_SECONDS)
         return [int(outcome.body) if (outcome := await self.read(me)) else me for me in ALL]
 
-    async def differ(self) -> None:
-        self.views[ONE].disown_state(1, "a place in its state", equal_until=0)
+    async def differ(self, peer: ReplicaId | None = None) -> None:
+        """Have r1 find a difference: in a replay, or by a drill with `peer`."""
+        if peer is None:
+            self.views[ONE].disown(1, b"POST /", "the body")
+        else:
+            self.views[ONE].disown_state(1, "a place in its state", 0, peer)
         await until(lambda: all(view.rulings.unable for view in self.views.values()))
 
 
@@ -95,9 +99,19 @@ async def test_the_oldest_copy_answers_once_copies_may_differ(three: Readers) ->
     for view in three.views.values():
         view.rulings.halts.begin(2, Ruling(2, "differs"))
     assert await three.readers() == [1, 2, 3], "a request is set aside, and they are equal without it"
+    assert not any(part.answers_all for part in three.parts.values())
+    three.views[TWO].since_index = 1  # where it began does not count: it holds what clients were told
     await three.differ()
     assert await three.readers() == [2, 2, 2]
+    assert [part.answers_all for part in three.parts.values()] == [False, True, False]
     assert await three.read(ONE, ReadMode.STALE) is None
+
+
+async def test_after_a_drill_the_third_copy_answers_unless_it_began_with_a_later_snapshot(three: Readers) -> None:
+    await three.differ(TWO)
+    assert await three.readers() == [3, 3, 3]
+    three.views[THREE].since_index = 1
+    assert await three.readers() == [2, 2, 2]
 
 
 @pytest.mark.parametrize("fault", ["cut", "rebuilt"])

@@ -130,6 +130,7 @@ class ByRequests:
             "may_be_lost": copy.majority.may_be_lost,
             "first_left_out": copy.majority.first_left_out,
             "outvoted": copy.recovery.recheck.warning if copy.recovery.recheck else "",
+            "answers_all_reads": copy.one_copy.answers_all,
             "why_rebuilt": copy.recovery.why_rebuilt,
             "single_use": copy.lane.single_use,
             "connections": server.connections,

@@ -92,6 +92,7 @@ LEFT_OUT = (
     " writes went otherwise there - first save the data of a copy that has run since before that command, then see"
     " docs/mishaps.md"
 )
+ONE_READER = "%s answers all reads meanwhile; to see what another copy holds, ask its app port (`outlive ps`)"
 NO_DRILL = "no replica has finished a restore drill since its last start: one begins after two new snapshots"
 NOBODY_RESTORED = "no copy serves: if a new version can't take the old one's state, run the old one again"
 NOBODY_EXECUTES = "the service is not up at any replica: if that lasts, the leader's log says why"
@@ -220,6 +221,7 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     """What an operator has to see to, each in a line."""
     refused = {row["writes_refused"]: None for row in rows if row.get("writes_refused")}
     lines = [f"writes are refused: {why}" for why in refused]
+    lines += [ONE_READER % row["name"] for row in rows if row.get("answers_all_reads")]
     may_be_new_code = any(row.get("replays_other_version") and row.get("copies_differ") for row in rows)
     if refused and may_be_new_code and not snapshots_may_lack_state(rows):
         lines.append(AFTER_KEEP_LOG)

@@ -60,6 +60,8 @@ class Parted(NamedTuple):
     """The likely one."""
     equal_until: Index
     """The last snapshot that has passed a drill: the best there is to go back to."""
+    peer: ReplicaId
+    """Whose copy this one was compared with."""
 
 
 class Stage(NamedTuple):
@@ -294,7 +296,8 @@ class Drill:
             hint = FULL_DISK_HINT if os.strerror(errno.ENOSPC) in report.why else _HINTS[report.result]
             log.error(_TOLD[report.result], **facts, hint=hint)
         if parted is not None:
-            self.on_parted(Parted(start.index + 1, end.index, str(parted), parted.cause, self._equal_until(start)))
+            equal_until = self._equal_until(start)
+            self.on_parted(Parted(start.index + 1, end.index, str(parted), parted.cause, equal_until, taken_by))
 
     def _equal_until(self, start: Snapshot) -> Index:
         """Return the place that is proven. A copy whose log starts after it could not be compared anew.

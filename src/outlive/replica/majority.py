@@ -188,6 +188,8 @@ class Majority:
         self.loading = Loading(self.agreement, says_when_loaded=options.says_when_loaded)
         self.since_ms = 0
         """When the service was started, or its state was put in, by the clock that most replicas have."""
+        self.since_index: Index = 0
+        """The last command that it held then."""
         self.last_set_aside: Letter | None = None
         """The last command that was set aside after this copy had answered it. A rebuild takes long to get there."""
         self.rebuilds_failed = False
@@ -214,7 +216,7 @@ class Majority:
         for retrial in self.rulings.retrials.values():
             if retrial.at <= self.agreement.confirmed:
                 retrial.agree()
-        self.since_ms = self.agreement.median_ms
+        self.since_ms, self.since_index = self.agreement.median_ms, index
         self.loading.restart()
         self.rulings.reset(sessions)
         self.agreement.restart(index)
@@ -476,11 +478,11 @@ class Majority:
         note = Unrepeatable(self._me, index, request, differing, undone, equal_until, body, time_ms=time_ms)
         self.rulings.disown(note)
 
-    def disown_state(self, last: Index, differing: str, equal_until: Index) -> None:
-        """The same, if a drill has found that copies hold different states after the command at `last`."""
+    def disown_state(self, last: Index, differing: str, equal_until: Index, peer: ReplicaId) -> None:
+        """The same, if a drill has found that this copy and `peer` differ after the command at `last`."""
         while self.agreement.was_not_executed(last):
             last -= 1  # that one changed nothing, and its own letter would be overwritten, or its drop taken for ours
-        self.rulings.disown(Unrepeatable(self._me, last, b"", differing, equal_until=equal_until))
+        self.rulings.disown(Unrepeatable(self._me, last, b"", differing, equal_until=equal_until, compared_with=peer))
 
     def disown_majority(self, trouble: Trouble, differing: str) -> None:
         """The same, if this copy's wrong answer has turned out to be the right one."""

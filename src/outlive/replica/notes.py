@@ -79,6 +79,8 @@ class Unrepeatable(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """Of the request; 0 if no single one is to blame."""
     majority_is_wrong: bool = False
     """The agreed answer is the one that came of missing state (`recheck`). So this one copy's word stops writes."""
+    compared_with: ReplicaId | None = None
+    """The other copy, if a drill found the difference."""
 
     @property
     def since(self) -> Index:

@@ -153,9 +153,9 @@ class Copy:
                 self.transfer.keeps_log = self.recovery.recheck.needs_log
         self.desk = AnswerDesk(ordering, applier, reads, self.tunnels, self.recovery, world, observe)
         others = MeshChannel(mesh, Channel.READS)
-        self._one_copy = OneCopy(options.me, others, majority, reads, lambda: self.recovery.ready, new_id)
-        mesh.subscribe(Channel.READS, self._one_copy.on_message)
-        self.desk.pass_on = self._one_copy.pass_on
+        self.one_copy = OneCopy(options.me, others, majority, reads, lambda: self.recovery.ready, new_id)
+        mesh.subscribe(Channel.READS, self.one_copy.on_message)
+        self.desk.pass_on = self.one_copy.pass_on
 
     def _keep_snapshots(
         self, saving: Saving, mesh: Transport, reads: Reads, options: CopyOptions, world: World
@@ -188,7 +188,7 @@ class Copy:
                 self.drill.review = read_back.review
             self.checkpoints.on_taken = self.drill.on_checkpoint
             self.drill.on_parted = lambda parted: majority.disown_state(
-                parted.last, f"their state at {parted.where} ({parted.cause})", parted.equal_until
+                parted.last, f"their state at {parted.where} ({parted.cause})", parted.equal_until, parted.peer
             )
         trimmer = Trimmer(ordering, store, lambda: applier.point, transfer.live)
         trimmer.doubts_snapshots = lambda: transfer.is_log_wanted() or bool(read_back and read_back.misread.found)
@@ -234,7 +234,7 @@ class Copy:
         if self._grace is not None:
             more.append(self._grace.run(lambda: self.applier.mark, lambda: self.recovery.ready))
         comparing = self.majority.histories.run(self._history_channel)
-        return [self.recovery.run(), self.heartbeat.run(), self.trimmer.run(), comparing, self._one_copy.run(), *more]
+        return [self.recovery.run(), self.heartbeat.run(), self.trimmer.run(), comparing, self.one_copy.run(), *more]
 
     def _drop_snapshots(self, store: SnapshotStore, first: Index, last: Index) -> None:
         """Use no snapshot again whose state is not the same everywhere."""
