@@ -16,7 +16,7 @@ from outlive.replica.calls import Answer, CallFailed, Connection, Fate, connect
 from outlive.types import Outcome
 
 
-async def answer_before_reset(sent: bytes) -> Answer:
+async def answer_before_reset(sent: bytes, body_bytes: int = 1 << 20) -> Answer:
     """The loop does not turn between the reset and the write, so it is the write that meets it."""
     answered: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -26,7 +26,7 @@ async def answer_before_reset(sent: bytes) -> Answer:
         with listener.accept()[0] as served:
             served.sendall(sent)
             served.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    connection.call(post(b"x" * (1 << 20)), b"POST", answered.set_result)
+    connection.call(post(b"x" * body_bytes), b"POST", answered.set_result)
     async with asyncio.timeout(20):
         return await answered
 
@@ -43,3 +43,9 @@ async def test_anything_else_fails_as_if_it_had_been_read_first(sent: bytes, fat
     answer = await answer_before_reset(sent)
     assert isinstance(answer, CallFailed)
     assert answer.fate is fate
+
+
+async def test_a_reset_that_no_unread_body_explains_is_not_taken_for_a_failure_of_the_handler() -> None:
+    answer = await answer_before_reset(b"", body_bytes=100)
+    assert isinstance(answer, CallFailed)
+    assert answer.fate is Fate.CUT_OFF

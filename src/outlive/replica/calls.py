@@ -46,7 +46,7 @@ class Fate(enum.Enum):
     NOT_SENT = "nothing was sent: the service takes no connection or has ended, or the call was given up before"
     LOST = "the connection ended before an answer began that is surely this call's"
     UNANSWERED = "the same, of a connection that was opened for this call: it was not closed for being idle"
-    DROPPED_LATE = "UNANSWERED, but so late that it may be the server's timeout: the handler may have succeeded"
+    CUT_OFF = "UNANSWERED, but perhaps by the server's timeout or a firewall: the handler may have succeeded"
     BROKEN = "the connection ended in the middle of the answer"
     MALFORMED = "the answer broke the protocol, or a bound"
     SILENT = "no answer within the time allowed"
@@ -137,6 +137,8 @@ class Connection(asyncio.Protocol):
         """It has brought an answer."""
         self._sent_body = False
         """The last call had one."""
+        self._sent_bytes = 0
+        """Of the last call."""
         self._sent_last = False
         """No other call may follow here: the service was told so, may send too much, or is left to finish."""
 
@@ -167,7 +169,7 @@ class Connection(asyncio.Protocol):
         """Send a request; `done` is called once, from a later event."""
         self._parser.expect(method)
         body_bytes = len(data) - data.find(b"\r\n\r\n") - 4
-        self._sent_body = body_bytes > 0
+        self._sent_body, self._sent_bytes = body_bytes > 0, len(data)
         if self._sent_body and method in BODILESS_METHODS:
             self._sent_last = True
             if body_bytes <= READ_WITH_HEAD_BYTES or not self._lets_finish:
@@ -308,7 +310,7 @@ class Connection(asyncio.Protocol):
         try:
             outcome = self._parser.eof(unread=exc is not None and self._sent_body)
         except BadResponse as error:
-            status, lost = self._parser.status, self._lost
+            status, lost = self._parser.status, self._fate_after(exc)
             is_broken = status >= 200 or (self._answering and lost is Fate.UNANSWERED)  # a timeout may follow a 103
             self._fail(CallFailed(Fate.BROKEN if is_broken else lost, str(error), status))
             return
@@ -319,7 +321,7 @@ class Connection(asyncio.Protocol):
             cut_off = CallFailed(Fate.BROKEN, "the answer was cut off", outcome.status)
             self._calls.popleft()(cut_off if broken else outcome)
             self._used = True  # the service did not hang up on the calls after that one
-        self._fail(CallFailed(self._lost, "the service closed the connection without an answer"))
+        self._fail(CallFailed(self._fate_after(exc), "the service closed the connection without an answer"))
 
     @property
     def _answering(self) -> bool:
@@ -329,12 +331,13 @@ class Connection(asyncio.Protocol):
         """
         return bool(self._parser.status) or (self._parser.started and not self._used)
 
-    @property
-    def _lost(self) -> Fate:
+    def _fate_after(self, error: Exception | None) -> Fate:
+        """A server whose handler raises closes at once. That is a reset only if it had not read the whole call."""
         if self._used:
             return Fate.LOST
         is_late = self._loop.time() - self._opened_at >= SERVER_TIMEOUT_SECONDS_MIN
-        return Fate.DROPPED_LATE if is_late else Fate.UNANSWERED
+        may_be_unread = self._sent_bytes > READ_WITH_HEAD_BYTES and not isinstance(error, ConnectionAbortedError)
+        return Fate.CUT_OFF if is_late or (error is not None and not may_be_unread) else Fate.UNANSWERED
 
     def _fail(self, failed: CallFailed) -> None:
         """End the connection, and with it the calls: the first of them as `failed`, any others as LOST."""

@@ -404,7 +404,7 @@ class Recovery:
         SILENT, or dropped before a hang  suspect                      named, and tried again after each rebuild
         any other, and the service ended  suspect                      inquest
         LOST, or one of several           suspect                      tried again on a connection of its own
-        DROPPED_LATE                      suspect                      as a 5xx: left out the second time; else 502
+        CUT_OFF                           suspect                      as a 5xx: left out the second time; else 502
         UNANSWERED, BROKEN or MALFORMED   502, see `broken_off`        the same, and compared with the agreed one
 
         No command is suspected for a service that had missed its signs of life before.
@@ -440,8 +440,8 @@ class Recovery:
                     self._lane.single_use = True  # so that the failure of a connection is that of its call
                     self.on_single_use()
                 return failed.why
-            if failed.fate is Fate.DROPPED_LATE and self._could_pass_as_failure():
-                self._suspect_late_drop()
+            if failed.fate is Fate.CUT_OFF and self._could_pass_as_failure():
+                self._suspect_cut_off()
                 return failed.why
             # The service got just this call, and lives. So that is its answer.
             log.warning("bad answer recorded as 502", index=self._applier.current_index, why=failed.why)
@@ -452,7 +452,7 @@ class Recovery:
         agreement, index = self._majority.agreement, self._applier.current_index
         return index > agreement.agreed or agreement.has_server_error(index)
 
-    def _suspect_late_drop(self) -> None:
+    def _suspect_cut_off(self) -> None:
         """The handler may have succeeded. As a failure it would keep its effect here, and lose it in a replay."""
         agreement, index = self._majority.agreement, self._applier.current_index
         if status := agreement.server_errors(index, index).get(index):
