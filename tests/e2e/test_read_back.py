@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import sqlite3
 import subprocess
@@ -185,6 +186,20 @@ def test_a_restart_names_copies_whose_last_snapshots_differ(clusters: Clusters) 
     parted = "the copies had parted when this run began: r2 differs from r1 in /0/id"
     assert parted in cluster.log()
     assert parted in outlive(cluster, "status")
+
+
+def test_a_restart_mends_a_copy_that_the_log_and_a_majority_speak_against(clusters: Clusters) -> None:
+    cluster = clusters.start(NOTES, "--snapshot", "http")
+    with Client(cluster.replica("r1").app_url) as app:
+        assert app.ask("POST", "/notes", b"past the sidecar").status == 200
+    write_and_stop(cluster)
+    cluster = clusters.start(NOTES, "--snapshot", "http")
+    assert re.search("warning: r1 differed from r[23] in .* its own is in .*/before-1/r1", cluster.log())
+    (body,) = {answer.body for answer in cluster.ask_apps("/notes")}
+    assert len(json.loads(body)) == 1
+    assert b"past the sidecar" not in body
+    assert "had parted" not in outlive(cluster, "status")
+    assert any((cluster.data_dir / "before-1/r1/data/snapshots").iterdir())
 
 
 def liked(cluster: Cluster) -> bytes:

@@ -86,7 +86,8 @@ def test_large_snapshots_are_compared_if_their_sizes_are_far_apart(
     cluster = left.cluster.cluster
     for replica, own in zip(left.replicas, (b"[1,2,3]", b"[1,2,3]", state), strict=True):
         made(SnapshotStore(replica.directory / "snapshots", cluster), 3, own, cluster=cluster)
-    assert [*version.where_parted(left.replicas, ())] == parted
+    found = version.where_parted(left.replicas, ())
+    assert ([one.name for one in found.parted] if found else []) == parted
 
 
 def test_a_copy_without_a_snapshot_gets_the_one_that_has_passed(left: Left) -> None:

@@ -13,6 +13,7 @@ for all copies: one that started elsewhere would part from the others. The steps
     else, it is not what the log leads to            the run is refused
     else, it is in doubt, and the service changed    that version's are put aside: nobody could check them later
     else, it has passed, and most have it            those that are behind get it: theirs was not checked
+    it has passed, and a majority has it             those whose own differs get it; theirs stays in a `before-N`
     --keep-log, and the last snapshot is sound       the new version is refused if its replay comes to something else
 
 A deploy takes only the check and the refusals from here. The rest is in `rundir.RunDirectory.admit`.
@@ -30,6 +31,7 @@ from outlive.errors import IdentityRefused, Misuse, OutliveError
 from outlive.ops.cross_check import check_new_version, check_snapshots, unchecked
 from outlive.ops.rundir import ClusterInfo, RunDirectory, Trust
 from outlive.ops.version import (
+    Stopped,
     Version,
     drop_place,
     go_by_log,
@@ -42,6 +44,7 @@ from outlive.ops.version import (
     startable,
     where_parted,
 )
+from outlive.replica.difference import Difference
 
 BY_LOG = "the log is executed instead, and those snapshots are moved to snapshots.unused"
 NOT_BY_LOG = (
@@ -114,7 +117,7 @@ class Resumption:
             if self._run.state != "contract":  # which goes on from its own state
                 self._follow_check(cluster, result, is_other=is_other)
                 self._warn_of_old_conversion(cluster, version)
-            self._compare(cluster)
+            self._compare(cluster, has_passed=result == "passed")
         return cluster
 
     def check_kept_log(self, cluster: ClusterInfo, version: Version, configs: Mapping[int, SidecarConfig]) -> None:
@@ -221,11 +224,26 @@ class Resumption:
             self._note(f"warning: {warning}")
             self.unchecked = self.unchecked or warning
 
-    def _compare(self, cluster: ClusterInfo) -> None:
+    def _compare(self, cluster: ClusterInfo, *, has_passed: bool) -> None:
+        """Mend a copy that has parted only if both the log and a majority speak against it. Else just name it."""
         try:
-            self.differed = where_parted(self._directory.stopped(cluster), self._ignored)
+            if found := where_parted(self._directory.stopped(cluster), self._ignored):
+                source, parted, has_majority = found
+                self.differed = {one.name: f"from {source.name} in {where}" for one, where in parted.items()}
+                if has_passed and has_majority:
+                    self._mend(cluster, source, parted)
         except (OutliveError, OSError) as error:  # as for a full disk
-            self._note(f"warning: the last snapshots can't be compared: {error}")
+            self._note(f"warning: the last snapshots can't be compared or shared: {error}")
+
+    def _mend(self, cluster: ClusterInfo, source: Stopped, parted: Mapping[Stopped, Difference]) -> None:
+        slot = source.held()[0].slot
+        mendable = {one: parted[one] for one in startable([*parted]) if not one.starts_after(slot)}
+        if mendable:
+            kept = self._directory.copy_logs(cluster, self._directory.stopped(cluster))
+            for one, warning in zip(mendable, overwritten(source, mendable, kept), strict=True):
+                self._note(f"warning: {warning}")
+                one.keep_only_snapshot_of(source)
+                del self.differed[one.name]
 
 
 def restore_settings(run: RunConfig) -> list[str]:

@@ -533,21 +533,31 @@ def are_worth_comparing(replicas: Sequence[Stopped]) -> bool:
     return max(sizes) <= COMPARED_BYTES_MAX or max(sizes) > min(sizes) * SIZE_RATIO_MAX
 
 
-def where_parted(replicas: Sequence[Stopped], ignored: Sequence[str]) -> dict[str, str]:
-    """Say by name where a copy's last snapshot differs from that of most, at one index. Raises OSError, OutliveError.
+class Comparison(NamedTuple):
+    """What the last snapshots at one index show."""
+
+    source: Stopped
+    """Most have what this one has."""
+    parted: dict[Stopped, Difference]
+    has_majority: bool
+    """More than half of all replicas have that."""
+
+
+def where_parted(replicas: Sequence[Stopped], ignored: Sequence[str]) -> Comparison | None:
+    """Compare the copies' last snapshots; None if none is seen to differ. Raises OSError, OutliveError.
 
     A drill would find that too, but a service with few writes may not have one for months.
     """
     newest = {one: held[0] for one in replicas if (held := one.held())}
     if not newest:
-        return {}
+        return None
     last = max((own.index, own.manifest.version) for own in newest.values())
     alike = (one for one, own in newest.items() if (own.index, own.manifest.version) == last)
     holders = [one for one in alike if (sound := one.snapshot()) and sound.hash == newest[one].hash]
     if len(holders) < 2 or not are_worth_comparing(holders):
-        return {}
+        return None
     source, parted = most_alike(holders, ignored)
-    return {one.name: f"from {source.name} in {where}" for one, where in parted.items()}
+    return Comparison(source, parted, 2 * (len(holders) - len(parted)) > len(replicas)) if parted else None
 
 
 def requests_at_stake(replicas: Sequence[Stopped]) -> int:
