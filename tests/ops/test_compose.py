@@ -87,7 +87,7 @@ async def test_what_was_learnt_of_a_services_connections_is_remembered(tmp_path:
         order, mesh = compose.ordering(made, None, on_broken=lambda error: None)
         copy = compose.copy(made, order, mesh, compose.shares(made, 1 << 20), lambda seconds: None)
         closes.append(copy.lane.single_use)
-        copy.recovery.on_single_use()
+        copy.recovery.failures.on_single_use()
         copy.majority.close()
         await order.close()
     assert closes == [False, True]

@@ -14,12 +14,12 @@ from tests.replica.alone import Copy
 from tests.replica.parts import WORLD, Answer, Request, call, hang, http, until
 
 from outlive import limits
+from outlive.replica.failures import READS_HINT
 from outlive.replica.halts import Ruling
 from outlive.replica.inquest import SEARCHING, Inquest
 from outlive.replica.notes import Report, SetAside
 from outlive.replica.peers import CODEC, Answers
 from outlive.replica.reads import Read, Reads
-from outlive.replica.recovery import READS_HINT
 from outlive.types import Outcome, ReadMode, ReplicaId
 
 ENDING: set[asyncio.Task[None]] = set()
@@ -419,7 +419,7 @@ async def test_streams_do_not_keep_a_hanging_command_that_got_503_from_being_lef
             writer.write(http(b"", 503 if request.body == b"1" else 200))
 
     copy.tiny.answer, copy.majority.loading.says_when_loaded = answer, True
-    copy.recovery.had_other_work_since = lambda time: streamed_at > time
+    copy.recovery.failures.had_other_work_since = lambda time: streamed_at > time
     copy.deliver(1, 2)
     copy.run()
     try:
@@ -530,7 +530,7 @@ async def test_a_read_that_ends_the_service_is_named(copy: Copy) -> None:
 
 async def test_a_hang_is_told_for_a_sample_read_may_have_caused_it() -> None:
     copy, told = Copy(call_seconds=0.2), list[str]()
-    copy.tiny.answer, copy.recovery.on_service_failed = hang, lambda: told.append("failed")
+    copy.tiny.answer, copy.recovery.failures.on_service_failed = hang, lambda: told.append("failed")
     copy.deliver(1)
     copy.run()
     try:

@@ -258,7 +258,7 @@ async def test_a_command_that_waited_behind_others_calls_is_not_set_aside(passin
     copy.tiny.answer = hang
     copy.run()
     await copy.ready()
-    copy.recovery.had_other_work_since = lambda since: passing
+    copy.recovery.failures.had_other_work_since = lambda since: passing
     if not passing:
         copy.pool.call(b"GET /slow HTTP/1.1\r\nHost: app\r\n\r\n", b"GET", lambda answer: None)
     copy.deliver(1)
@@ -494,8 +494,8 @@ async def test_an_idle_service_without_a_sign_of_life_is_started_anew(
         await (copy.tiny.count if copy.process.restarts else hang)(request, writer)
 
     copy.tiny.answer = hang_in_first_life
-    copy.recovery.heartbeat = Heartbeat(copy.tiny.address, "/ready", lambda: copy.recovery.ready, lambda: 0.0)
-    beating = asyncio.create_task(copy.recovery.heartbeat.run())
+    copy.recovery.failures.heartbeat = Heartbeat(copy.tiny.address, "/ready", lambda: copy.recovery.ready, lambda: 0.0)
+    beating = asyncio.create_task(copy.recovery.failures.heartbeat.run())
     copy.run()
     await copy.ready()
     await until(lambda: not copy.recovery.ready)
@@ -510,7 +510,9 @@ async def test_a_service_that_is_busy_with_a_read_is_not_started_anew(
     monkeypatch.setattr(limits, "SERVICE_BEAT_SECONDS", 0.01)
     monkeypatch.setattr(limits, "SERVICE_SIGN_SECONDS_MAX", 0.05)
     copy.tiny.answer = hang
-    heartbeat = copy.recovery.heartbeat = Heartbeat(copy.tiny.address, "/ready", lambda: copy.pool.busy, lambda: 0.0)
+    heartbeat = copy.recovery.failures.heartbeat = Heartbeat(
+        copy.tiny.address, "/ready", lambda: copy.pool.busy, lambda: 0.0
+    )
     beating = asyncio.create_task(heartbeat.run())
     copy.run()
     await copy.ready()

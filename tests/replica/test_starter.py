@@ -257,7 +257,7 @@ async def test_a_contract_service_that_drops_a_call_is_not_taken_to_have_done_it
 async def test_nor_is_one_that_the_heartbeat_ends_while_it_has_a_call() -> None:
     contract = Copy("contract")
     hear_of_an_answer(contract)
-    heartbeat = contract.recovery.heartbeat = Heartbeat(contract.tiny.address, "", lambda: False, lambda: 0.0)
+    heartbeat = contract.recovery.failures.heartbeat = Heartbeat(contract.tiny.address, "", lambda: False, lambda: 0.0)
     index = [0]
 
     async def respond(request: Request, writer: asyncio.StreamWriter) -> None:

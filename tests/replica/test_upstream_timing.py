@@ -144,7 +144,9 @@ async def test_a_service_that_drops_a_slow_read_is_asked_once_more(monkeypatch: 
         monkeypatch.setattr(limits, name, value)
     copy = Copy()
     copy.tiny.answer = hang
-    heartbeat = copy.recovery.heartbeat = Heartbeat(copy.tiny.address, "/ready", lambda: copy.pool.busy, lambda: 0.0)
+    heartbeat = copy.recovery.failures.heartbeat = Heartbeat(
+        copy.tiny.address, "/ready", lambda: copy.pool.busy, lambda: 0.0
+    )
     beating = asyncio.create_task(heartbeat.run())
     copy.run()
     await copy.ready()

@@ -5,8 +5,9 @@
 ago; `reads` holds calls that stay off the log until their read barrier; `upstream` makes `calls` to the service;
 `tunnels` ask it for WebSockets, which `relay` then carries; `service` is its process, `place` where that runs,
 `listeners` who of it listens, `processes` ends all that it has started, `heartbeat` tells whether it lives; `recovery`
-brings a dead or lagging copy back by its `starter`, and an `inquest` finds the command that it keeps dying after;
-`rebuilds` counts how often a copy differs, unless it may be `loading`; `quorum_watch` knows whether a majority answers.
+brings a dead or lagging copy back by its `starter`, `failures` says what follows from an end or a hang, and an
+`inquest` finds the command that it keeps dying after; `rebuilds` counts how often a copy differs, unless it may be
+`loading`; `quorum_watch` knows whether a majority answers.
 
 `majority` holds this copy to what the others answer: `agreement` compares digests of `answers`, which `peers` tell and
 a `kept_ledger` remembers; `notes` reads ahead what the replicas tell each other in the log, `rulings` set aside what

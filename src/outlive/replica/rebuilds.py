@@ -52,8 +52,16 @@ class Rebuilds:
         self._majority.loading.had_time = self._majority.rebuilds_failed = False
 
     def judge(self, trouble: Trouble, now: float) -> str:
-        """Decide what follows from one more difference, and return why the copy is rebuilt."""
-        if not self.pause:
+        """Decide what follows from one more difference, and return why the copy is rebuilt.
+
+        the first row that holds                              the next start
+        it may be loading, and `pause` can still grow         waits longer
+        it is the copy's fault, and one too many              is from further back; if there is none, the copy gives up
+        anything else                                         is like this one; the copy's own fault is counted
+
+        After giving up, `pause` is set back to a few seconds, so that a mended service is soon tried.
+        """
+        if not self.pause:  # it has not had to wait yet
             self._failing_since = now
         why, counts = trouble.why, trouble.blame == "copy"
         if trouble.transient and self.pause < limits.LOADING_SECONDS_MAX:

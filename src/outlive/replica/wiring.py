@@ -7,8 +7,8 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     ordering      a snapshot needed to go on           Transfer
     LogAhead      news in the log                      Applier, which executes as far as that reaches
     Applier       a command applied                    AnswerDesk, which has the client waiting
-    Applier       a call without a proper answer       Recovery
-    Reads         the same, in state `contract`        Recovery, by way of Applier
+    Applier       a call without a proper answer       Failures, for Recovery
+    Reads         the same, in state `contract`        Failures, by way of Applier
     Applier       the moment for a snapshot            Checkpoints
     Agreement     answers that a majority gave         Majority, which tells AnswerDesk
     Agreement     a wrong answer, or none agreed       Majority, which tells Recovery or Rulings
@@ -23,7 +23,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Recheck       one more start that it needs         Recovery, by `Majority.on_rebuild`
     Recheck       snapshots that lack state            ReadBack, and Majority, which has Rulings refuse all writes
     Reads         a read that went well                Samples, which Checkpoints and Transfer ask
-    Recovery      a service that ends or hangs         FatalReads, which may hold samples back
+    Failures      a service that ends or hangs         FatalReads, which may hold samples back
     Checkpoints   a snapshot taken                     Drill
     Drill         copies that hold different states    Majority, which has Rulings refuse all writes
     Transfer      a snapshot that leads further        Recovery
@@ -140,11 +140,11 @@ class Copy:
         ordering.keeps_up = lambda: self.recovery.ready or self.recovery.serves_stale
         self._single_use = options.answers / "single-use"
         self.lane.single_use = self._single_use.exists()
-        self.recovery.on_single_use = self._keep_single_use
+        self.recovery.failures.on_single_use = self._keep_single_use
         if saving is not None and saving.read_back is not None:
-            self.recovery.on_service_failed = saving.read_back.samples.fatal.service_failed
-        self.recovery.had_other_work_since = self._had_other_work_since
-        self.heartbeat = self.recovery.heartbeat = Heartbeat(
+            self.recovery.failures.on_service_failed = saving.read_back.samples.fatal.service_failed
+        self.recovery.failures.had_other_work_since = self._had_other_work_since
+        self.heartbeat = self.recovery.failures.heartbeat = Heartbeat(
             address, options.ready, self._sign_is_due, lambda: max(self.lane.heard_at, self.pool.heard_at)
         )
         if self.transfer is not None:

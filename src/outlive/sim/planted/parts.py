@@ -18,8 +18,8 @@ from outlive.replica.broken_off import BAD_UPSTREAM
 from outlive.replica.checkpoints import Checkpoints
 from outlive.replica.chunk_requests import ChunkRequests
 from outlive.replica.desk import AnswerDesk
+from outlive.replica.failures import Failures
 from outlive.replica.reads import Read, Reads
-from outlive.replica.recovery import Recovery
 from outlive.replica.sessions import EXECUTE, SessionTable, Verdict
 from outlive.sim.altered import altered
 from outlive.sim.disk import Image
@@ -144,13 +144,13 @@ NEVER_ASKS_AGAIN = Altered(ChunkRequests, {"expire": _expire_never})
 # --- recovery --------------------------------------------------------------------------------------------------------
 
 
-async def _record_every_failure(self: Recovery, began_at: float) -> str:
+async def _record_every_failure(self: Failures) -> str:
     while True:
         await self._failed.get()
         self._applier.settle(BAD_UPSTREAM)
 
 
-RECORDS_EVERY_FAILURE = Altered(Recovery, {"_unbearable_failure": _record_every_failure})
+RECORDS_EVERY_FAILURE = Altered(Failures, {"judge_calls": _record_every_failure})
 """A call that was lost with its service counts as refused by it."""
 
 
