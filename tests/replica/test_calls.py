@@ -12,7 +12,7 @@ from tests.replica.parts import http
 from tests.replica.test_upstream import post
 
 from outlive.protocols.fields import HttpLimits
-from outlive.replica.calls import Answer, CallFailed, Connection, Fate, connect
+from outlive.replica.calls import READ_WITH_HEAD_BYTES, Answer, CallFailed, Connection, Fate, connect
 from outlive.types import Outcome
 
 
@@ -46,6 +46,6 @@ async def test_anything_else_fails_as_if_it_had_been_read_first(sent: bytes, fat
 
 
 async def test_a_reset_that_no_unread_body_explains_is_not_taken_for_a_failure_of_the_handler() -> None:
-    answer = await answer_before_reset(b"", body_bytes=100)
+    answer = await answer_before_reset(b"", body_bytes=READ_WITH_HEAD_BYTES)
     assert isinstance(answer, CallFailed)
     assert answer.fate is Fate.CUT_OFF

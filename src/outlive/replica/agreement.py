@@ -29,7 +29,7 @@ These indices say how far things are. Always confirmed <= agreed <= ledger.last.
     executed      the last command that this copy has answered since its service was started
     confirmed     this copy gave the agreed answers up to here: min(agreed, executed), less if it differs
     may_leave     the same; where answers leave at once, `executed`, less if it differs. Reads go by this;
-                  the answer to a write may also wait for a retrial or an operator (`AnswerDesk._answer_of`)
+                  the answer to a write may also wait for a retrial or an operator (`Majority.may_answer`)
 
 A message starts no later than what is not agreed yet. So it can be understood by itself, whichever others are lost,
 repeated or late. What a copy answered after a wrong answer rests on that, and does not count.

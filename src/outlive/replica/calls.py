@@ -135,9 +135,7 @@ class Connection(asyncio.Protocol):
         self._aborted = False
         self._used = False
         """It has brought an answer."""
-        self._sent_body = False
-        """The last call had one."""
-        self._sent_bytes = 0
+        self._body_bytes = 0
         """Of the last call."""
         self._sent_last = False
         """No other call may follow here: the service was told so, may send too much, or is left to finish."""
@@ -168,11 +166,10 @@ class Connection(asyncio.Protocol):
     def call(self, data: bytes, method: bytes, done: Callable[[Answer], None]) -> None:
         """Send a request; `done` is called once, from a later event."""
         self._parser.expect(method)
-        body_bytes = len(data) - data.find(b"\r\n\r\n") - 4
-        self._sent_body, self._sent_bytes = body_bytes > 0, len(data)
-        if self._sent_body and method in BODILESS_METHODS:
+        self._body_bytes = len(data) - data.find(b"\r\n\r\n") - 4
+        if self._body_bytes and method in BODILESS_METHODS:
             self._sent_last = True
-            if body_bytes <= READ_WITH_HEAD_BYTES or not self._lets_finish:
+            if self._body_bytes <= READ_WITH_HEAD_BYTES or not self._lets_finish:
                 data = data.replace(b"\r\n", b"\r\nConnection: close\r\n", 1)
         if method == b"HEAD":
             self._sent_last = True  # some services send the body all the same, which would begin the next answer
@@ -255,7 +252,7 @@ class Connection(asyncio.Protocol):
                     return
                 # After a failure many a service closes without saying so (uvicorn): a call sent there would be lost.
                 # Others refuse without reading the body (http.server), and take it for the start of the next call.
-                spoiled = self._sent_last or outcome.status >= (400 if self._sent_body else 500)
+                spoiled = self._sent_last or outcome.status >= (400 if self._body_bytes else 500)
                 spoiled = spoiled or _may_send_more(outcome)
                 ending = (spoiled and len(self._calls) == 1) or not self._parser.keep_alive
                 if ending and self._transport is not None:
@@ -308,7 +305,7 @@ class Connection(asyncio.Protocol):
             self._finish(self._finishing)
             return
         try:
-            outcome = self._parser.eof(unread=exc is not None and self._sent_body)
+            outcome = self._parser.eof(unread=exc is not None and self._body_bytes > 0)
         except BadResponse as error:
             status, lost = self._parser.status, self._fate_after(exc)
             is_broken = status >= 200 or (self._answering and lost is Fate.UNANSWERED)  # a timeout may follow a 103
@@ -318,8 +315,8 @@ class Connection(asyncio.Protocol):
             # An answer that ends with its connection looks whole if we cut it, or the service died meanwhile.
             # A refusal may end by a reset, as chance has it: the service has not read all of the body (Node).
             broken = (exc is not None and outcome.status < 400) or self._aborted or self._is_dying()
-            cut_off = CallFailed(Fate.BROKEN, "the answer was cut off", outcome.status)
-            self._calls.popleft()(cut_off if broken else outcome)
+            broke_off = CallFailed(Fate.BROKEN, "the answer was cut off", outcome.status)
+            self._calls.popleft()(broke_off if broken else outcome)
             self._used = True  # the service did not hang up on the calls after that one
         self._fail(CallFailed(self._fate_after(exc), "the service closed the connection without an answer"))
 
@@ -332,12 +329,21 @@ class Connection(asyncio.Protocol):
         return bool(self._parser.status) or (self._parser.started and not self._used)
 
     def _fate_after(self, error: Exception | None) -> Fate:
-        """A server whose handler raises closes at once. That is a reset only if it had not read the whole call."""
+        """Judge the end of a connection that has brought no answer to its call.
+
+        the first row that holds              the likely cause                          fate
+        it was used before                    the server closed it for being idle       LOST
+        it has lasted a second                the server's timeout                      CUT_OFF
+        closed in order                       the handler raised                        UNANSWERED
+        reset, after a large body             the same, with some of that body unread   UNANSWERED
+        reset otherwise, or aborted by Linux  a firewall, or `ss --kill`                CUT_OFF
+        """
         if self._used:
             return Fate.LOST
-        is_late = self._loop.time() - self._opened_at >= SERVER_TIMEOUT_SECONDS_MIN
-        may_be_unread = self._sent_bytes > READ_WITH_HEAD_BYTES and not isinstance(error, ConnectionAbortedError)
-        return Fate.CUT_OFF if is_late or (error is not None and not may_be_unread) else Fate.UNANSWERED
+        if self._loop.time() - self._opened_at >= SERVER_TIMEOUT_SECONDS_MIN:
+            return Fate.CUT_OFF
+        may_be_unread = self._body_bytes > READ_WITH_HEAD_BYTES and not isinstance(error, ConnectionAbortedError)
+        return Fate.UNANSWERED if error is None or may_be_unread else Fate.CUT_OFF
 
     def _fail(self, failed: CallFailed) -> None:
         """End the connection, and with it the calls: the first of them as `failed`, any others as LOST."""

@@ -114,7 +114,8 @@ class Failures:
         SILENT, or dropped before a hang  suspect                      named, and tried again after each rebuild
         any other, and the service ended  suspect                      inquest
         LOST, or one of several           suspect                      tried again on a connection of its own
-        CUT_OFF                           suspect                      as a 5xx: left out the second time; else 502
+        CUT_OFF                           suspect                      left out the second time if a 5xx is agreed;
+                                                                       else 502, which differs
         UNANSWERED, BROKEN or MALFORMED   502, see `broken_off`        the same, and compared with the agreed one
 
         No command is suspected for a service that had missed its signs of life before.

@@ -527,7 +527,10 @@ class Majority:
         self._rebuild_if_sent(max(first, self.ahead.trimmed + 1), RETRIED)
 
     def _rebuild_if_sent(self, index: Index, why: str) -> None:
-        """Have this copy rebuilt, if it may have executed the command at `index`."""
+        """Have this copy rebuilt, if it may have executed the command at `index`.
+
+        No answer after that command may leave, though the copy is marked as differing only from `executed` on.
+        """
         if self.last_sent() >= index:
             # Say that 7 is set aside and 9 executed. The copy counts as differing from 9 on, yet 8 does not leave:
             # `Agreement._adopt` takes 7 as not executed before 8 can be agreed, and lowers `_differs_at` to 7.

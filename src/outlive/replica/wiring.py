@@ -8,7 +8,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     LogAhead      news in the log                      Applier, which executes as far as that reaches
     Applier       a command applied                    AnswerDesk, which has the client waiting
     Applier       a call without a proper answer       Failures, for Recovery
-    Reads         the same, in state `contract`        Failures, by way of Applier
+    Reads         a silent read, in state `contract`   Failures, by way of Applier
     Applier       the moment for a snapshot            Checkpoints
     Agreement     answers that a majority gave         Majority, which tells AnswerDesk
     Agreement     a wrong answer, or none agreed       Majority, which tells Recovery or Rulings
