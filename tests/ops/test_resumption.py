@@ -20,6 +20,7 @@ from outlive.ops import resumption, version
 from outlive.ops.rundir import RunDirectory, Trust
 from outlive.ops.version import Version
 from outlive.replica.drill_verdict import DrillReport
+from outlive.replica.memos import write_memo
 from outlive.replica.place import Place
 from outlive.storage import verify
 from outlive.storage.lmdb import LmdbStore
@@ -88,6 +89,29 @@ def test_large_snapshots_are_compared_if_their_sizes_are_far_apart(
         made(SnapshotStore(replica.directory / "snapshots", cluster), 3, own, cluster=cluster)
     found = version.where_parted(left.replicas, ())
     assert ([one.name for one in found.parted] if found else []) == parted
+
+
+@pytest.mark.parametrize(
+    ("result", "second", "has_left_out", "last"),
+    [
+        ("passed", b"[1]", "", b"[1]"),
+        ("passed", b"[1]", "r3", b"[1]"),
+        ("passed", b"[1]", "r2", b"[3]"),
+        ("passed", b"[2]", "", b"[3]"),
+        ("unclear", b"[1]", "", b"[3]"),
+    ],
+)
+def test_a_parted_copy_is_mended_only_by_a_majority_that_is_beyond_doubt(
+    left: Left, result: str, second: bytes, has_left_out: str, last: bytes
+) -> None:
+    cluster = left.cluster.cluster
+    for replica, own in zip(left.replicas, (b"[1]", second, b"[3]"), strict=True):
+        made(SnapshotStore(replica.directory / "snapshots", cluster), 3, own, cluster=cluster, version=VERSION.digest)
+        if replica.name == has_left_out:
+            (replica.directory / "answers").mkdir(exist_ok=True)
+            write_memo(replica.directory / "answers/left-out", 1)
+    left.resume(result)
+    assert b"".join(left.replicas[2].held()[0].service()) == last
 
 
 def test_a_copy_without_a_snapshot_gets_the_one_that_has_passed(left: Left) -> None:

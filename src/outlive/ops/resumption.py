@@ -13,7 +13,7 @@ for all copies: one that started elsewhere would part from the others. The steps
     else, it is not what the log leads to            the run is refused
     else, it is in doubt, and the service changed    that version's are put aside: nobody could check them later
     else, it has passed, and most have it            those that are behind get it: theirs was not checked
-    it has passed, and a majority has it             those whose own differs get it; theirs stays in a `before-N`
+    it has passed, and a majority has it             those whose own differs get it, unless it may lack a request
     --keep-log, and the last snapshot is sound       the new version is refused if its replay comes to something else
 
 A deploy takes only the check and the refusals from here. The rest is in `rundir.RunDirectory.admit`.
@@ -225,12 +225,16 @@ class Resumption:
             self.unchecked = self.unchecked or warning
 
     def _compare(self, cluster: ClusterInfo, *, has_passed: bool) -> None:
-        """Mend a copy that has parted only if both the log and a majority speak against it. Else just name it."""
+        """Mend a copy that has parted only if both the log and a majority speak against it. Else just name it.
+
+        If those others have left out a failed request, it may be the only one with the writes that rested on that.
+        """
+        replicas = self._directory.stopped(cluster)
         try:
-            if found := where_parted(self._directory.stopped(cluster), self._ignored):
+            if found := where_parted(replicas, self._ignored):
                 source, parted, has_majority = found
                 self.differed = {one.name: f"from {source.name} in {where}" for one, where in parted.items()}
-                if has_passed and has_majority:
+                if has_passed and has_majority and not any(one.has_left_out for one in replicas if one not in parted):
                     self._mend(cluster, source, parted)
         except (OutliveError, OSError) as error:  # as for a full disk
             self._note(f"warning: the last snapshots can't be compared or shared: {error}")

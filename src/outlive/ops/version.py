@@ -111,6 +111,11 @@ class Stopped(NamedTuple):
         """Whether it is known to have another log than most."""
         return majority.is_outvoted(self.directory / majority.DIRECTORY_NAME)
 
+    @property
+    def has_left_out(self) -> bool:
+        """Whether its snapshots may lack what a failed request had changed."""
+        return majority.has_left_out(self.directory / majority.DIRECTORY_NAME)
+
     def last_request(self) -> Index:
         """Return the index of the last request in the log. A vote counts: it may have been chosen, and answered."""
         chosen, voted = self._log()

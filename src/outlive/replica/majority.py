@@ -559,6 +559,11 @@ def is_outvoted(directory: Path) -> bool:
     return (directory / _LEDGER).with_suffix(OUTVOTED).exists()
 
 
+def has_left_out(directory: Path) -> bool:
+    """Say whether a replay at a stopped replica has left out a command that had failed."""
+    return (directory / _LEFT_OUT).exists()
+
+
 def forget_lost_answers(chosen: Index, voted: Iterable[bytes], directory: Path, noise: Iterable[str]) -> None:
     """Drop the answers to commands that a rescued replica lacks, for others take their places. Raises OSError.
 
