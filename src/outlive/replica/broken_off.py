@@ -19,7 +19,7 @@ from outlive.limits import RESPONSE_BODY_BYTES_MAX
 from outlive.protocols.problems import problem
 from outlive.types import Outcome
 
-_WHY = f"it broke off, was malformed, or was over {RESPONSE_BODY_BYTES_MAX >> 20} MiB (the replica's log says which)"
+_WHY = f"it was missing, cut, malformed, or over {RESPONSE_BODY_BYTES_MAX >> 20} MiB (the replica's log says which)"
 BAD_UPSTREAM = problem(
     502,
     "bad_upstream",
