@@ -392,6 +392,7 @@ async def test_a_contract_service_that_goes_on_from_its_own_state_has_it_left_ou
         writer.write(http(b"" if request.body else b'{"index": %d}' % stored[0]))
 
     copy.tiny.answer = answer
+    copy.recovery.starter.can_be_emptied = lambda: True  # else it is spared the command without a try
     copy.deliver(1, 2, 3)
     copy.run()
     try:
@@ -399,7 +400,7 @@ async def test_a_contract_service_that_goes_on_from_its_own_state_has_it_left_ou
         stored[0] = 0  # it has lost its state, and then keeps it again
         await copy.process.kill()
         await until(lambda: len(copy.process.lives) > 2 and copy.recovery.ready)
-        assert stored == [3]
+        assert (stored, copy.majority.first_left_out) == ([3], 2)
     finally:
         await copy.close()
 

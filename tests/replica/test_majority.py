@@ -483,8 +483,31 @@ async def test_a_ruling_that_was_lost_with_the_peers_is_replaced(tmp_path: Path,
 
 async def test_a_later_sidecar_still_tells_that_its_snapshot_lacks_a_failed_request(tmp_path: Path) -> None:
     three = Three(tmp_path, 5)
+    for me in (ONE, TWO):
+        three.answer(me, 1)
+        three.answer(me, 2, status=500)
+    await until(lambda: three.views[THREE].agreement.agreed == 2)
     three.views[THREE].agreement.omissions.note_answer(2, answer(200), answer(500), excused=False)
     rebuild(three, THREE)
+    three.answer(THREE, 1)
     assert three.start(THREE, 4, first_life=False).first_left_out == 2
     (tmp_path / "r3" / "left-out").unlink()
     assert three.start(THREE, 4, first_life=False).first_left_out == 0
+
+
+@pytest.mark.parametrize(("agreed", "named"), [(200, 0), (500, 1)])
+async def test_a_failure_that_is_left_out_is_named_only_once_it_is_agreed(
+    tmp_path: Path, agreed: int, named: int
+) -> None:
+    three = Three(tmp_path, 1)
+    view = three.views[THREE]
+    for status in (500, 200):  # the second differs from what this copy had told
+        three.answer(THREE, 1, status=status)
+        rebuild(three, THREE)
+    assert view.agreement.failure_if_left_out(1)
+    three.answer(THREE, 1, status=500)
+    assert not view.first_left_out
+    for me in (ONE, TWO):
+        three.answer(me, 1, status=agreed)
+    await until(lambda: view.agreement.agreed == 1)
+    assert (view.first_left_out, view.first_omission) == (named, named)

@@ -83,4 +83,4 @@ def test_the_first_failures_have_a_replay_each_and_the_rest_share_one() -> None:
 @pytest.mark.parametrize("status", [500, 503])
 def test_what_is_left_out_is_named_whatever_its_status(status: int) -> None:
     omissions = Omissions()
-    assert (replay(omissions, {2: (status, 200)}), omissions.first) == ([2], 2)
+    assert (replay(omissions, {2: (status, 200)}), omissions.in_this_replay) == ([2], [2])

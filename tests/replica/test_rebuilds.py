@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from itertools import pairwise
+from itertools import pairwise, product
 from pathlib import Path
 
 import pytest
-from tests.replica.parts import command
-from tests.replica.three import THREE, Three, answer
+from tests.replica.parts import command, until
+from tests.replica.three import ONE, THREE, TWO, Three, answer
 
 from outlive import limits
 from outlive.replica.letters import AFTER_A_RESTORE, AFTER_AN_OMISSION
@@ -153,6 +153,9 @@ async def test_a_503_is_believed_after_the_longest_pause_but_not_at_later_starts
 async def test_a_failed_request_that_this_replay_left_out_is_named(
     three: Three, rebuilds: Rebuilds, left_out: int, status: int, named: bool
 ) -> None:
+    for me, index in product((ONE, TWO), range(1, 6)):
+        three.answer(me, index, status=status if index == left_out else 200)
+    await until(lambda: three.views[THREE].agreement.agreed == 5)
     omissions = three.views[THREE].agreement.omissions
     omissions.note_answer(left_out, answer(200), answer(status), excused=False)
     omissions.restart(2)

@@ -220,9 +220,6 @@ class Majority:
         self.loading.restart()
         self.rulings.reset(sessions)
         self.agreement.restart(index)
-        if (first := self.agreement.omissions.first) and not self.first_left_out:
-            self.first_left_out = first
-            write_memo(self.directory / _LEFT_OUT, first)
         self.ahead.restart(point, index, membership)
         for retrial in self.rulings.retrials.values():
             retrial.restart(index)
@@ -298,6 +295,7 @@ class Majority:
             self._warn_of_possible_loss(index, command, outcome, answer)
         self.agreement.record(index, answer, more=more)
         self._keep_new_failures()
+        self._remember_omission()
         if self.agreement.in_contract_state:
             self._prepare_for_crash(index, answer)
 
@@ -351,7 +349,20 @@ class Majority:
 
     def _on_agreed(self) -> None:
         self._keep_new_failures()
+        self._remember_omission()
         self.on_agreed()
+
+    @property
+    def first_omission(self) -> Index:
+        """The first agreed failure that this replay leaves out, or 0. One that is not agreed may yet be a success."""
+        agreement = self.agreement
+        agreed = (index for index in agreement.omissions.in_this_replay if index <= agreement.agreed)
+        return next(filter(agreement.failure_if_left_out, agreed), 0)
+
+    def _remember_omission(self) -> None:
+        if self.agreement.omissions.in_this_replay and not self.first_left_out and (first := self.first_omission):
+            self.first_left_out = first
+            write_memo(self.directory / _LEFT_OUT, first)
 
     def _keep_new_failures(self) -> None:
         """Hold later replays to the failures of a retrial, once a majority has confirmed that.

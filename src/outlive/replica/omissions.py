@@ -37,7 +37,7 @@ from outlive.types import Index
 
 log = structlog.get_logger(room="replica")
 
-LEFT_OUT = "a command that failed at most copies is left out here: what it changed before it failed is missing"
+LEFT_OUT = "a command that had failed is left out here: what it changed before it failed is missing"
 ONE_BY_ONE_MAX = 3
 """So many failures after a snapshot get a replay each. A locked database fails hundreds, so the rest share one."""
 
@@ -68,14 +68,16 @@ class Omissions:
     def __init__(self) -> None:
         self.chosen_by_drill: frozenset[Index] = frozenset()
         """Only in a stand-in, which has no agreed answers to go by: the drill decides for it."""
-        self.first: Index = 0
-        """The first finding that the present replay leaves out; 0 if there is none."""
+        self.in_this_replay: list[Index] = []
+        """Those of `_chosen` that follow the service's start, in order. `failure_for` has the last word on each."""
         self._chosen: set[Index] = set()
+        """Findings that `restart` has decided to leave out."""
         self._found: dict[Index, Finding] = {}
+        """Findings of the present replay, for the next `restart`."""
         self._found_before: set[Index] = set()
         """Findings that may have been accidents, and were given one more replay."""
         self._left_out: dict[Index, int] = {}
-        """With the status of the failure."""
+        """All of `_chosen`, and what a `contract` service is spared without a try; with the status of the failure."""
 
     def failure_for(self, index: Index, agreed: bytes) -> bytes:
         """Return the failure that stands for a command which is left out; nothing if it is to be executed.
@@ -128,7 +130,7 @@ class Omissions:
                 self.leave_out(index, statuses[index])
                 log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
                 self._chosen.add(index)
-        self.first = min((index for index in self._chosen if index > start), default=0)
+        self.in_this_replay = sorted(index for index in self._chosen if index > start)
 
     def leave_out(self, index: Index, status: int) -> None:
         """Have replays pass over a command whose agreed answer has this status."""

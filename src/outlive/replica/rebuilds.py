@@ -96,7 +96,7 @@ class Rebuilds:
         moving = _moving_part(self._last, trouble)
         differing = moving or trouble.why
         by_chance = moving and trouble.at != self._repeated_at
-        if 0 < self._majority.agreement.omissions.first < trouble.at:
+        if 0 < self._majority.first_omission < trouble.at:
             differing += AFTER_AN_OMISSION
         # A drop that undoes a write takes force anyway.
         if self._repeated_at and not by_chance and not trouble.undone and self.was_restored():
