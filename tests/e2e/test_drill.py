@@ -94,6 +94,7 @@ def test_the_log_of_an_honest_service_is_trimmed_after_a_drill(
 ) -> None:
     monkeypatch.setenv(GRACE, "100")
     noted = Noted(clusters)
+    noted.until(lambda found: any(one["snapshots"]["drill"]["under_way"] for one in found), "a drill runs")
     found = noted.until(lambda found: all(one["log_begins"] for one in found), "all have trimmed")
     (one, *_) = drilled(found, "passed")
     assert one["snapshots"]["drill"]["why"] == ""

@@ -283,6 +283,15 @@ def test_the_last_drill(results: tuple[str, ...], lines: list[str]) -> None:
     assert view.last_drill([*rows, DOWN]) == lines
 
 
+def test_a_drill_that_runs_is_not_said_to_wait_for_snapshots() -> None:
+    running = READY | {"snapshots": {"drill": {"result": "none", "under_way": True}}}
+    assert view.last_drill([running]) == ["a restore drill is running at r1"]
+
+
+def test_the_copy_that_answers_all_reads_is_named() -> None:
+    assert view.troubles([READY, READY | {"name": "r2", "answers_all_reads": True}]) == [view.ONE_READER % "r2"]
+
+
 def test_a_warning_from_before_the_start_is_not_repeated() -> None:
     out = io.StringIO()
     with view.Display(Console(file=out, width=160), live=False) as display:

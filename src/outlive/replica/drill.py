@@ -85,6 +85,8 @@ class DrillStatistics(NamedTuple):
     """and the one that its state was held beside."""
     not_compared: tuple[str, ...] = ()
     """Peers that a drill here has waited for in vain, and that none here has compared since."""
+    under_way: bool = False
+    """Another drill is running here."""
 
 
 class Drill:
@@ -122,12 +124,14 @@ class Drill:
         self._passed_over: Counter[ReplicaId] = Counter()
         """By peer, how many drills here in a row were with others."""
         self._not_compared: set[ReplicaId] = set()
+        self._under_way = False
         store.proven_slot = 0  # from now on the log is trimmed only as far as a drill has passed
 
     def statistics(self) -> DrillStatistics:
         """Return what is known to operators."""
         voters = self._ordering.membership.voters
-        return self._statistics._replace(not_compared=tuple(f"r{one}" for one in voters if one in self._not_compared))
+        not_compared = tuple(f"r{one}" for one in voters if one in self._not_compared)
+        return self._statistics._replace(not_compared=not_compared, under_way=self._under_way)
 
     @property
     def ended_badly(self) -> bool:
@@ -238,6 +242,7 @@ class Drill:
         """Raises Misuse or OSError if nothing can be concluded."""
         bans, last, overdue = self._store.bans, self._taken[-1], self._overdue()
         start, end, taken_by = await self._pair(last, overdue)
+        self._under_way = True
         try:
             await self._lay_out(start, end)
             if not await self._copy_log(start.slot, self._ordering.status().point):
@@ -245,6 +250,7 @@ class Drill:
                 return
             report = await self._stage.perform()
         finally:
+            self._under_way = False
             await asyncio.to_thread(remove_tree, self._stage.home)  # it may be what has filled the disk
         if bans != self._store.bans:
             raise Misuse("snapshots were dropped meanwhile, and these may have been among them")
