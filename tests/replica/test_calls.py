@@ -37,7 +37,7 @@ async def test_its_refusal_counts(fields: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("sent", "fate"), [(b"", Fate.UNANSWERED), (http(b"half")[:-2], Fate.BROKEN), (b"nonsense\r\n\r\n", Fate.MALFORMED)]
+    ("sent", "fate"), [(b"", Fate.RESET), (http(b"half")[:-2], Fate.BROKEN), (b"nonsense\r\n\r\n", Fate.MALFORMED)]
 )
 async def test_anything_else_fails_as_if_it_had_been_read_first(sent: bytes, fate: Fate) -> None:
     answer = await answer_before_reset(sent)

@@ -47,6 +47,7 @@ class Fate(enum.Enum):
     LOST = "the connection ended before an answer began that is surely this call's"
     UNANSWERED = "the same, of a connection that was opened for this call: it was not closed for being idle"
     CUT_OFF = "UNANSWERED, but perhaps by the server's timeout or a firewall: the handler may have succeeded"
+    RESET = "UNANSWERED if the server has left a large body unread; CUT_OFF if the reset came from outside"
     BROKEN = "the connection ended in the middle of the answer"
     MALFORMED = "the answer broke the protocol, or a bound"
     SILENT = "no answer within the time allowed"
@@ -335,15 +336,17 @@ class Connection(asyncio.Protocol):
         it was used before                    the server closed it for being idle       LOST
         it has lasted a second                the server's timeout                      CUT_OFF
         closed in order                       the handler raised                        UNANSWERED
-        reset, after a large body             the same, with some of that body unread   UNANSWERED
+        reset, after a large body             the row above, or the one below           RESET
         reset otherwise, or aborted by Linux  a firewall, or `ss --kill`                CUT_OFF
         """
         if self._used:
             return Fate.LOST
         if self._loop.time() - self._opened_at >= SERVER_TIMEOUT_SECONDS_MIN:
             return Fate.CUT_OFF
+        if error is None:
+            return Fate.UNANSWERED
         may_be_unread = self._body_bytes > READ_WITH_HEAD_BYTES and not isinstance(error, ConnectionAbortedError)
-        return Fate.UNANSWERED if error is None or may_be_unread else Fate.CUT_OFF
+        return Fate.RESET if may_be_unread else Fate.CUT_OFF
 
     def _fail(self, failed: CallFailed) -> None:
         """End the connection, and with it the calls: the first of them as `failed`, any others as LOST."""

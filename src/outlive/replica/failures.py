@@ -14,6 +14,7 @@ A `contract` service may have stored the command before it failed. So `starter` 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable
 
 import structlog
@@ -37,6 +38,7 @@ HANG_HINT = "if that lasts, mend what the service waits for, or give it a timeou
 HINT_AFTER_503 = "that was with 503, so it is left out if this goes on"
 HINT_IN_A_SCAN = "command %d had failed then, and went otherwise in this replay; nothing is to be done"
 READS_HINT = 'a read may have held the service up: look for "a read got no answer" in the log'
+RESETS_KEPT = 16
 
 
 class Failures:
@@ -71,6 +73,10 @@ class Failures:
         self._loop = asyncio.get_running_loop()
         self._began_at = 0.0
         """When the present service was started. Work before that kept another process busy."""
+        self._reset_at: deque[Index] = deque(maxlen=RESETS_KEPT)
+        """The last commands whose fate was RESET."""
+        self._resets_itself = False
+        """The service has reset the connection twice at one command, so it leaves large bodies unread."""
         self._failed: asyncio.Queue[CallFailed] = asyncio.Queue(maxsize=1)
         applier.on_call_failed = self._failed.put_nowait
 
@@ -116,6 +122,7 @@ class Failures:
         LOST, or one of several           suspect                      tried again on a connection of its own
         CUT_OFF                           suspect                      left out the second time if a 5xx is agreed;
                                                                        else 502, which differs
+        RESET                             as CUT_OFF, until one command is reset twice; from then on as UNANSWERED
         UNANSWERED, BROKEN or MALFORMED   502, see `broken_off`        the same, and compared with the agreed one
 
         No command is suspected for a service that had missed its signs of life before.
@@ -142,7 +149,7 @@ class Failures:
             if self._applier.in_flight > 1 or failed.fate is Fate.LOST:
                 self._suspect_lost(failed.why)
                 return failed.why
-            if failed.fate is Fate.CUT_OFF and self._could_pass_as_failure():
+            if self._may_have_succeeded(failed.fate) and self._could_pass_as_failure():
                 self._suspect_cut_off()
                 return failed.why
             # The service got just this call, and lives. So that is its answer.
@@ -174,6 +181,14 @@ class Failures:
             log.warning("each call gets a connection of its own from now on", why=why)
             self._lane.single_use = True  # so that the failure of a connection is that of its call
             self.on_single_use()
+
+    def _may_have_succeeded(self, fate: Fate) -> bool:
+        """Only a second try tells whose a reset was. It is learnt once, or each large request could cost a rebuild."""
+        if fate is not Fate.RESET:
+            return fate is Fate.CUT_OFF
+        self._resets_itself |= self._applier.current_index in self._reset_at
+        self._reset_at.append(self._applier.current_index)
+        return not self._resets_itself
 
     def _could_pass_as_failure(self) -> bool:
         """Say whether a 502 for the present command could be agreed, or match what is."""
