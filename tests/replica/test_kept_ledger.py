@@ -142,6 +142,17 @@ def test_an_idle_ledger_comes_to_rest(file: Path, monkeypatch: pytest.MonkeyPatc
     ledger.mark(0)
 
 
+def test_a_sync_that_fails_during_an_append_is_not_forgotten(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    ledger, _ = three_changes(file)
+    ledger.put(4, digests(4))
+    monkeypatch.setattr(kept_ledger, "fsync_path", no_room)
+    monkeypatch.setattr(kept_ledger, "_append", lambda *_: ledger.sync())  # and the kernel drops what was written
+    ledger.keep(0)
+    monkeypatch.undo()
+    ledger.keep(0)
+    assert held(opened(file)) == (1, digests(1, 2, 3, 4))
+
+
 def test_the_file_of_an_earlier_build_is_read(file: Path) -> None:
     """Its head has neither lengths nor a checksum."""
     _, (*_, whole) = three_changes(file)

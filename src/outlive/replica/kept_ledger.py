@@ -130,8 +130,9 @@ class KeptLedger(Ledger):
         """Have the file tell what is held here. If that fails, it is put aside until it can be written anew."""
         if self._changed is None and not self._anew and self._lengths.synced == self._lengths.synced_in_head:
             return
+        anew = self._anew  # `sync` may set it meanwhile, in its thread, and an append must not clear that
         try:
-            if self._anew:
+            if anew:
                 self._replace(agreed, self._cache)
             else:
                 self._extend(self._change(agreed, self._changed) if self._changed else b"")
@@ -141,9 +142,10 @@ class KeptLedger(Ledger):
             self._anew = self._failing = True
             self._put_aside()
         else:
-            if self._anew:
+            if anew:
                 self._outdated.unlink(missing_ok=True)
-            self._anew = self._failing = self.urgent = False
+                self._anew = False
+            self._failing = self.urgent = False
             self._changed = None
 
     def _put_aside(self) -> None:
