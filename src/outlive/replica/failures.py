@@ -38,7 +38,7 @@ HANG_HINT = "if that lasts, mend what the service waits for, or give it a timeou
 HINT_AFTER_503 = "that was with 503, so it is left out if this goes on"
 HINT_IN_A_SCAN = "command %d had failed then, and went otherwise in this replay; nothing is to be done"
 READS_HINT = 'a read may have held the service up: look for "a read got no answer" in the log'
-RESETS_KEPT = 16
+DROPS_KEPT = 16
 
 
 class Failures:
@@ -73,8 +73,8 @@ class Failures:
         self._loop = asyncio.get_running_loop()
         self._began_at = 0.0
         """When the present service was started. Work before that kept another process busy."""
-        self._reset_at: deque[Index] = deque(maxlen=RESETS_KEPT)
-        """The last commands whose fate was RESET."""
+        self._dropped_at: deque[Index] = deque(maxlen=DROPS_KEPT)
+        """The last commands whose fate was RESET, or LOST, as a reset of a kept connection is."""
         self._resets_itself = False
         """The service has reset the connection twice at one command, so it leaves large bodies unread."""
         self._failed: asyncio.Queue[CallFailed] = asyncio.Queue(maxsize=1)
@@ -149,7 +149,10 @@ class Failures:
             if self._applier.in_flight > 1 or failed.fate is Fate.LOST:
                 self._suspect_lost(failed.why)
                 return failed.why
-            if self._may_have_succeeded(failed.fate) and self._could_pass_as_failure():
+            if failed.fate is Fate.RESET:
+                self._note_reset()
+            is_cut_off = failed.fate is Fate.CUT_OFF or (failed.fate is Fate.RESET and not self._resets_itself)
+            if is_cut_off and self._could_pass_as_failure():
                 self._suspect_cut_off()
                 return failed.why
             # The service got just this call, and lives. So that is its answer.
@@ -175,6 +178,7 @@ class Failures:
 
     def _suspect_lost(self, why: str) -> None:
         """The calls of a living service may have been executed or not. Alone on a rebuilt one it will show."""
+        self._dropped_at.append(self._applier.current_index)
         self._distrust_index()
         self._suspect("ended")  # a lost connection counts as that, too
         if not (self._lane.single_use or self._lane.has_just_woken):
@@ -182,13 +186,10 @@ class Failures:
             self._lane.single_use = True  # so that the failure of a connection is that of its call
             self.on_single_use()
 
-    def _may_have_succeeded(self, fate: Fate) -> bool:
+    def _note_reset(self) -> None:
         """Only a second try tells whose a reset was. It is learnt once, or each large request could cost a rebuild."""
-        if fate is not Fate.RESET:
-            return fate is Fate.CUT_OFF
-        self._resets_itself |= self._applier.current_index in self._reset_at
-        self._reset_at.append(self._applier.current_index)
-        return not self._resets_itself
+        self._resets_itself |= self._applier.current_index in self._dropped_at
+        self._dropped_at.append(self._applier.current_index)
 
     def _could_pass_as_failure(self) -> bool:
         """Say whether a 502 for the present command could be agreed, or match what is."""
