@@ -4,8 +4,8 @@ The loop is driven by callbacks rather than a coroutine: the next call goes out 
 the last answer. State that all replicas share (applied index, agreed time, session table, digest) changes only
 from this loop, and is a function of the log and of the service's answers. `Rulings.remember` does that for notes.
 
-At the ends of some batches, told by `due`, the loop stands still with nothing at the service, so that a snapshot can be
-taken; it goes on at `resume`.
+At the ends of some batches of commands, told by `due`, the loop stands still with nothing at the service, so that a
+snapshot can be taken; it goes on at `resume`.
 
 It never decides what a failed call means. It stops there, keeps the command, and asks `on_call_failed`; the recovery
 then either records a refusal as the command's outcome or rebuilds the service and starts over. Commands that were set

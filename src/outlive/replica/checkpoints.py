@@ -2,7 +2,8 @@
 
 One is due at the end of the batch in which the commands, or their bytes, pass a multiple of the distance, shifted by
 this replica's place among the members. So the replicas take turns, unless one batch is long enough to pass the marks
-of two. Only speed depends on that. One more is taken by a replica that is told to end.
+of two. One that falls due at a change of members is skipped. Only speed depends on either. One more is taken by a
+replica that is told to end.
 
 Deliveries to this copy stand still while its service hands over its state and the session table is copied. Writing the
 table and bringing all to the disk happens afterwards. The snapshot counts only once a majority of the copies has given

@@ -5,7 +5,7 @@ connected: for the applier, which executes, for whoever waits until something ma
 rebuilds a copy that differs.
 
 It also sees to what a copy must know after a crash: its `last_call`, and for a `contract` service `recalled` and the
-`wrong_mark`. Each of them is written between a command and its answer, which only this part sees.
+`wrong_mark`. It writes them around each command; `wrong_mark` lists who else sets that.
 """
 
 from __future__ import annotations

@@ -434,7 +434,7 @@ class Rulings:
             log.error("a command can't be undone here: the log starts after it", index=index, hint=STAYS_AWAY)
             self.on_undone_before_log(at)
         self._set_aside(Ruling(index, "operator"))
-        self.on_excused(index, at - 1, True)  # last, for this erases its own answer
+        self.on_excused(index, at - 1, True)  # as lost; last, for this erases its own answer
 
     def _on_unrepeatable(self, at: Index, note: Unrepeatable) -> None:
         """Decide what follows when a copy can't give an agreed answer again.
