@@ -506,3 +506,13 @@ def test_an_absolute_link_to_a_link_still_leads_by_that(tmp_path: Path) -> None:
     (tmp_path / "stable").symlink_to(tmp_path / "1")
     (tmp_path / "latest").symlink_to(tmp_path / "stable")
     assert _target(tmp_path / "latest", tmp_path) == "stable"
+
+
+def test_nothing_is_asked_at_a_port_that_another_program_shares() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        driver = HttpDriver(f"127.0.0.1:{listener.getsockname()[1]}", "/snapshot", "/snapshot")
+        driver.is_port_shared = lambda: True
+        with pytest.raises(Misbehaviour, match="another program listens"):
+            captured(driver)
+        with listener.accept()[0] as served:
+            assert served.recv(1) == b""

@@ -284,6 +284,8 @@ def copy(
     process = service(config)
     world = World(lambda: time.time_ns() // 1_000_000, random.SystemRandom())
     kept = saving(config)
+    if kept is not None and isinstance(kept.driver, HttpDriver):
+        kept.driver.is_port_shared = process.is_port_shared
     if kept is None:
         Path(config.data_dir, grace.FILE_NAME).unlink(missing_ok=True)  # snapshots that come back get a new period
     if kept is None and not order.base.slot and (old := [*Path(config.data_dir, "snapshots").glob(f"*{WHOLE}")]):

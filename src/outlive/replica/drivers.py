@@ -116,6 +116,8 @@ class HttpDriver:
     offline = False
 
     def __init__(self, address: str, get: str, put: str) -> None:
+        self.is_port_shared: Callable[[], bool] = lambda: False
+        """Whether another program listens there. It may be gone again by the time that the caller looks."""
         self._host, self._port = split_address(address)
         self._get, self._put = get, put
 
@@ -166,6 +168,8 @@ class HttpDriver:
         connection.response_class = FinalResponse
         try:
             connection.connect()
+            if self.is_port_shared():
+                raise Misbehaviour(f"{method} {path} is not sent: another program listens on the service's port")
             yield connection
         except (ConnectionError, TimeoutError, http.client.HTTPException) as error:
             raise Misbehaviour(f"{method} {path} of the service fails: {error!r}") from error

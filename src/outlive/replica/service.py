@@ -281,6 +281,10 @@ class ChildService:
             self._lives.end()
         return shared is not None
 
+    def is_port_shared(self) -> bool:
+        """Say whether a stranger listens where it does. Unlike `is_dying`, this may be asked in any thread."""
+        return any(one.found() for one in self._strangers)
+
     def has_new_worker(self) -> bool:
         """Say whether a worker has come that was not there from the start. Blocks."""
         return has_late_sibling(self._listeners, self._up_at + limits.WORKERS_START_SECONDS)
