@@ -50,7 +50,6 @@ TESTED_ELSEWHERE = {
     "ops/sidecar.py": "the composition of one replica: every test in tests/e2e runs three of them",
     "ops/stand_in.py": "the process that `ops/drill.py` starts: tests/ops/test_drill.py starts it too",
     "replica/download.py": "real peers serve it, over a bad channel, in tests/replica/test_transfer.py",
-    "replica/failures.py": "its verdicts show in the rebuilds that follow: tests/replica/test_recovery.py",
     "replica/options.py": "data without behaviour",
     "replica/read_back.py": "needs real services and a real drill process: tests/e2e/test_read_back.py",
     "replica/transfer_messages.py": "shapes; peers exchange them in tests/replica/test_transfer.py",

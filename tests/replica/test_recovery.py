@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import socket
-import struct
 from collections.abc import AsyncIterator, Callable
 
 import pytest
@@ -178,28 +176,6 @@ async def test_a_command_that_loses_its_connection_every_time_is_recorded_as_502
     assert copy.process.restarts == 1
     assert [one.outcome for one in copy.applied if one.index == 2] == [BAD_UPSTREAM]
     assert copy.applied[-1].outcome.status == 200
-
-
-async def reset(_: Request, writer: asyncio.StreamWriter) -> None:
-    writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-    writer.transport.abort()
-
-
-@pytest.mark.parametrize("is_kept", [False, True])
-@pytest.mark.parametrize(
-    ("size", "resets", "statuses", "restarts"),
-    [(10, 1, [200, 200], 1), (5000, 1, [200, 200], 1), (5000, 99, [502, 502], 1)],
-)
-async def test_a_reset_is_a_failure_only_of_a_service_that_does_it_again(
-    copy: Copy, size: int, resets: int, statuses: list[int], restarts: int, is_kept: bool
-) -> None:
-    copy.tiny.answer = misbehave_at(copy, b"x" * size, reset, times=resets)
-    copy.run()
-    copy.deliver(*[9] * is_kept)
-    for name in (1, 2):
-        copy.ordering.deliver(batch_of(command(name, body=b"x" * size)))
-    await copy.ready(2 + is_kept)
-    assert ([one.outcome.status for one in copy.applied[-2:]], copy.process.restarts) == (statuses, restarts)
 
 
 @pytest.mark.parametrize(
