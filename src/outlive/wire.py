@@ -214,7 +214,7 @@ class FrameReader:
 # --- greeting --------------------------------------------------------------------------------------------------------
 
 WIRE_MAGIC = b"outlive"
-WIRE_VERSION = 7
+WIRE_VERSION = 8
 
 STORE_ID_BYTES = 16
 NONCE_BYTES = 16
