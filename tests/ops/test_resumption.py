@@ -114,6 +114,16 @@ def test_a_parted_copy_is_mended_only_by_a_majority_that_is_beyond_doubt(
     assert b"".join(left.replicas[2].held()[0].service()) == last
 
 
+def test_no_copy_is_mended_by_snapshots_that_no_log_leads_to(left: Left) -> None:
+    cluster = left.cluster.cluster
+    for replica, own in zip(left.replicas, (b"[1]", b"[1]", b"[3]"), strict=True):
+        made(SnapshotStore(replica.directory / "snapshots", cluster), 3, own, cluster=cluster, version=VERSION.digest)
+    for replica in left.replicas[:2]:
+        replica.drop_log()
+    left.resume("passed")
+    assert b"".join(left.replicas[2].held()[0].service()) == b"[3]"
+
+
 def test_a_copy_without_a_snapshot_gets_the_one_that_has_passed(left: Left) -> None:
     left.replicas[2].held()[0].path.unlink()
     assert left.resume("passed") == [2, 2, 2]

@@ -9,7 +9,6 @@ A version that takes over the log by `--keep-log` is checked too, before it is p
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -18,7 +17,7 @@ import msgspec
 
 from outlive.config import RunConfig, SidecarConfig, load_sidecar
 from outlive.durable import remove_tree
-from outlive.errors import IdentityRefused, Misuse, OutliveError, StorageBroken
+from outlive.errors import IdentityRefused, Misuse, OutliveError
 from outlive.ops import drill
 from outlive.ops.version import Stopped, are_worth_comparing, leaves_state_out, most_alike, newest_holders
 from outlive.replica.drill import WORK
@@ -129,12 +128,7 @@ def _to_check(newest: Stopped, takers: Sequence[Stopped], ignored: Sequence[str]
     if drops_log or are_worth_comparing(alike):
         newest, parted = most_alike(alike, ignored)
         alike = [one for one in alike if one not in parted]
-    for one in dict.fromkeys((newest, *alike)):
-        with contextlib.suppress(StorageBroken):  # its sidecar says so, and another log will do
-            start = one.log_start()
-            if (not start or one.snapshot_at(start)) and start < one.held()[0].slot:
-                return one
-    return newest
+    return next(filter(Stopped.can_be_checked, dict.fromkeys((newest, *alike))), newest)
 
 
 def _has_passed_drill(replica: Stopped, version: str) -> bool:

@@ -234,7 +234,8 @@ class Resumption:
             if found := where_parted(replicas, self._ignored):
                 source, parted, has_majority = found
                 self.differed = {one.name: f"from {source.name} in {where}" for one, where in parted.items()}
-                if has_passed and has_majority and not any(one.has_left_out for one in replicas if one not in parted):
+                is_by_log = has_passed and source.can_be_checked()  # without a log, the check passes too
+                if is_by_log and has_majority and not any(one.has_left_out for one in replicas if one not in parted):
                     self._mend(cluster, source, parted)
         except (OutliveError, OSError) as error:  # as for a full disk
             self._note(f"warning: the last snapshots can't be compared or shared: {error}")

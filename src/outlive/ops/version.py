@@ -196,6 +196,13 @@ class Stopped(NamedTuple):
         with self._store() as store:
             return store.recover().base.slot
 
+    def can_be_checked(self) -> bool:
+        """Say whether it has some log before its newest snapshot, and the state with which that log starts."""
+        with contextlib.suppress(StorageBroken):  # its sidecar names the damage
+            start = self.log_start()
+            return bool(not start or self.snapshot_at(start)) and start < self.held()[0].slot
+        return False
+
     def starts_after(self, slot: Slot) -> bool:
         """Say whether its log is known to be cut further than that."""
         with contextlib.suppress(StorageBroken):  # its sidecar names the damage
