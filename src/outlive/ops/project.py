@@ -64,6 +64,9 @@ IGNORES_VARIABLES = re.compile(r"(?:^|[\s/])python[\d.]*(?: -[XW] \S+| -[^cm\s]\
 QUOTED_PATH = re.compile(r"'(/[^']+)'")
 NAMED_PATH = re.compile(rf"'([^']+)': {QUOTED_PATH.pattern}")
 
+_NO_SUCH_OWNER = (errno.EPERM, errno.EINVAL, errno.ENOTSUP, errno.ENOSYS)
+"""We are not root, this user namespace lacks that user, or the file system has no owners."""
+
 Inode = tuple[int, int]
 
 
@@ -291,7 +294,7 @@ def _copy_owner(source: Path, copy: Path) -> None:
     try:
         os.chown(copy, status.st_uid, status.st_gid)
     except OSError as error:
-        if error.errno not in (errno.EPERM, errno.EINVAL):  # the second: unknown in this user namespace
+        if error.errno not in _NO_SUCH_OWNER:
             raise
 
 
