@@ -149,7 +149,7 @@ class Failures:
             if self._applier.in_flight > 1 or failed.fate is Fate.LOST:
                 self._suspect_lost(failed.why)
                 return failed.why
-            if failed.fate is Fate.RESET:
+            if failed.fate is Fate.RESET and self._could_pass_as_failure():  # one that has succeeded shows nothing
                 self._note_reset()
             is_cut_off = failed.fate is Fate.CUT_OFF or (failed.fate is Fate.RESET and not self._resets_itself)
             if is_cut_off and self._could_pass_as_failure():
