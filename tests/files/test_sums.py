@@ -143,7 +143,10 @@ async def test_a_replica_whose_disk_changed_a_byte_ends_and_gets_the_others_file
     broken = next(me for me, life in trio.lives.items() if life.executes == executes)
     mirror = trio.lives[broken].copy.mirror
     await until(lambda: mirror.stored.base.slot)
-    trio.lives[broken].host.ordering.trim(mirror.stored.base)
+    base, transfer = mirror.stored.base, trio.lives[broken].copy.transfer
+    # For a peer that was behind the cut when it was last heard, the executor would mend the image and pack it.
+    await until(lambda: len(transfer.live()) == 2 and not transfer.behind(base.index + 1))
+    trio.lives[broken].host.ordering.trim(base)
     flip(mirror.image.files / "large", 200_000)
     await until(trio.lives[broken].running.done)
     with pytest.raises(StorageBroken, match="from large on"):
