@@ -180,7 +180,8 @@ async def test_a_service_that_was_never_idle_can_hang_too(monkeypatch: pytest.Mo
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
         address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
         async with beating(Heartbeat(address, "", lambda: hangs, never)) as heartbeat:
-            await until(lambda: taken)
+            came_up = heartbeat.alive_at
+            await until(lambda: heartbeat.alive_at > came_up)  # on a busy machine, the first sign may come too late
             hangs = True
             await until(lambda: heartbeat.silent)
     for writer in taken:
