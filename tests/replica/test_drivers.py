@@ -508,10 +508,11 @@ def test_an_absolute_link_to_a_link_still_leads_by_that(tmp_path: Path) -> None:
     assert _target(tmp_path / "latest", tmp_path) == "stable"
 
 
-def test_nothing_is_asked_at_a_port_that_another_program_shares() -> None:
+@pytest.mark.parametrize("looks", [(True, False), (False, True)], ids=["it leaves at once", "it has just come"])
+def test_nothing_is_asked_at_a_port_that_another_program_shares(looks: tuple[bool, bool]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         driver = HttpDriver(f"127.0.0.1:{listener.getsockname()[1]}", "/snapshot", "/snapshot")
-        driver.is_port_shared = lambda: True
+        driver.is_port_shared = iter(looks).__next__
         with pytest.raises(Misbehaviour, match="another program listens"):
             captured(driver)
         with listener.accept()[0] as served:

@@ -64,6 +64,8 @@ class Passage:
         client, connection = self._kind(self, transport), None
         client.framed = guest
         self.on_input()
+        if self.is_dying():  # a stranger on its port may stop listening as soon as it has accepted us
+            return None
         try:
             async with asyncio.timeout(limits.SERVICE_CONNECT_SECONDS_MAX) as self._connecting[client]:
                 connection, _ = await asyncio.get_running_loop().create_connection(lambda: client, *self._address)

@@ -167,8 +167,9 @@ class HttpDriver:
         connection = http.client.HTTPConnection(self._host, self._port, timeout=limits.STATE_SILENCE_SECONDS_MAX)
         connection.response_class = FinalResponse
         try:
+            was_shared = self.is_port_shared()  # the other may stop listening as soon as it has accepted us
             connection.connect()
-            if self.is_port_shared():
+            if was_shared or self.is_port_shared():
                 raise Misbehaviour(f"{method} {path} is not sent: another program listens on the service's port")
             yield connection
         except (ConnectionError, TimeoutError, http.client.HTTPException) as error:

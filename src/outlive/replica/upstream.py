@@ -215,6 +215,7 @@ class Upstream:
             in_time = self._loop.time() - self._connecting[task] < self._seconds_allowed()
             return in_time and resets == self._resets and waiting.wanted()
 
+        was_dying = self.is_dying()  # a stranger on its port may stop listening as soon as it has accepted us
         connection = await connect(self._address, new, may_wait)
         del self._connecting[task]
         if isinstance(connection, CallFailed) and resets == self._resets:
@@ -231,7 +232,7 @@ class Upstream:
             refused, self._queue = [waiting, *self._queue], deque()
             for call in refused:
                 call.done(connection)
-        elif self.is_dying():  # or another program has taken its place, which knows nothing
+        elif was_dying or self.is_dying():  # or another program has taken its place, which knows nothing
             connection.abort()
             self._start_queued()
             waiting.done(CallFailed(Fate.NOT_SENT, "the service has ended, or another program listens on its port"))
