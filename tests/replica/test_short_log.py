@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 
 import pytest
 from tests.replica import alone, test_reads
+from tests.replica.copies import Copy, Mesh
 from tests.replica.parts import TinyService, until
 
 from outlive import limits
@@ -41,3 +43,18 @@ async def test_no_read_misses_that_command_meanwhile(service: TinyService) -> No
     copy.reads.sweep(ready=True)
     assert ((await copy.replied()).outcome, copy.pool.connected) == (READ_TIMEOUT, False)
     await copy.close()
+
+
+async def test_a_start_that_waits_long_for_the_log_says_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """If the logs of all replicas end before their snapshots, it waits for ever."""
+    monkeypatch.setattr(limits, "LEADERLESS_SECONDS_MAX", 0.05)
+    copy = Copy(1, tmp_path, Mesh(), depth=1)
+    copy.restorer.log_is_coming = lambda: True
+    copy.run()
+    try:
+        await until(lambda: "no peer has sent the log" in copy.restorer.why_waiting)
+        copy.restorer.log_is_coming = lambda: False
+        await copy.ready(0)
+        assert not copy.restorer.why_waiting
+    finally:
+        await copy.close()

@@ -123,7 +123,7 @@ class ByRequests:
             "restarts": copy.service.restarts,
             "keeps_restarting": isinstance(copy.service, ChildService) and copy.service.keeps_restarting,
             "several_workers": several_workers and self._config.state != "directory",
-            "why_not_up": copy.service.why_not_up or copy.recovery.starter.why_not_empty,
+            "why_not_up": copy.why_not_up,
             "may_lack": copy.unconfirmed,
             "migrated": copy.has_migrated,
             "rolled_back": copy.rolled_back,

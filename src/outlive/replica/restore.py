@@ -55,6 +55,8 @@ MAY_BE_MENDED = (
     "another version took that snapshot, so an earlier start is tried: if this one has mended the export, and the log"
     " is still whole, all is well once its first drill has passed"
 )
+SHORT_LOG = "its newest snapshot is at command %d, and no peer has sent the log or the answers up to there yet"
+SHORT_LOG_HINT = "start the other replicas; if all run and their logs are from a backup, put a newer log back"
 TWO_VERSIONS_BACK = (
     "the last version's snapshots have failed, and this one is of a version before that: if the last version migrated"
     " the state and this one does not, old and new data are mixed now"
@@ -116,6 +118,8 @@ class Restorer:
         """Of the service."""
         self.unconfirmed = ""
         """What the service may lack of the last snapshot, with which it serves for want of an earlier start."""
+        self.why_waiting = ""
+        """What a start has long been waiting for."""
         self.rolled_back = False
         """A later version's snapshot did not suit the service, which has started from an earlier one of its own."""
         self.is_early = False
@@ -189,8 +193,16 @@ class Restorer:
         return snapshot
 
     async def _wait_for_log(self) -> None:
-        while self.log_is_coming() or self._answers_are_coming():
-            await asyncio.sleep(limits.SWEEP_SECONDS)
+        loop = asyncio.get_running_loop()
+        late_at = loop.time() + limits.LEADERLESS_SECONDS_MAX
+        try:
+            while self.log_is_coming() or self._answers_are_coming():
+                if not self.why_waiting and loop.time() > late_at:
+                    self.why_waiting = f"{SHORT_LOG % self.newest_index} - {SHORT_LOG_HINT}"
+                    log.warning("the service is not started yet", why=self.why_waiting)
+                await asyncio.sleep(limits.SWEEP_SECONDS)
+        finally:
+            self.why_waiting = ""
 
     def _answers_are_coming(self) -> bool:
         """A log that stays needs its answers. Without them, a later replay would execute what had failed."""

@@ -206,6 +206,12 @@ class Copy:
         return self.drill.statistics().why if self.drill and self.drill.ended_badly else ""
 
     @property
+    def why_not_up(self) -> str:
+        """What keeps the service from coming up; nothing if it is up, or just starting."""
+        why_waiting = self._restorer.why_waiting if self._restorer else ""
+        return why_waiting or self.service.why_not_up or self.recovery.starter.why_not_empty
+
+    @property
     def may_hold_more(self) -> bool:
         """Whether snapshots are known to lack state, and the log is cut past the start of the service that runs."""
         restorer, misread = self._restorer, self.transfer and self.transfer.misread
