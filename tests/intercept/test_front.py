@@ -335,8 +335,10 @@ async def test_an_outcome_says_which_of_our_errors_it_was(door: Door) -> None:
 
 async def test_a_replica_that_cannot_tell_an_outcome_now_says_so(door: Door) -> None:
     door.replica.outcomes[ID] = Reply(Outcome(503, b"", b"not ready"), 0)
-    answer = await ask(door, b"GET /.well-known/outlive/outcomes/" + ID.hex().encode())
+    received = await door.exchange(request(b"GET /.well-known/outlive/outcomes/" + ID.hex().encode()))
+    (answer,) = answers_of(received)
     assert (answer.status, answer.body) == (503, b"not ready")
+    assert b"\r\nConnection: close\r\n" in received, "or a client that polls never gets to another replica"
 
 
 @pytest.mark.parametrize("name", [b"00" * 16, b"", b"zz" * 16, b"00", b"../x", b"00" * 17])

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator
 import pytest
 from tests.intercept.doors import Client, Door, open_door, until
 from tests.intercept.hostile import answers_of
+from tests.replica.parts import free_address
 
 from outlive import limits
 from outlive.intercept.connection import Deadlines
@@ -160,6 +161,13 @@ async def test_an_answer_to_one_who_asked_for_events_may_be_like_any_other(door:
         client.send(ASKING_FOR_EVENTS % b"no")
         assert (await client.answer()).startswith(b"HTTP/1.1 401 ")
     await client.close()
+
+
+async def test_a_refused_stream_of_events_lets_its_client_go_elsewhere(door: Door) -> None:
+    door.replica.tunnels = Tunnels(free_address(), HttpLimits(), 4096)
+    received = await door.exchange(ASKING_FOR_EVENTS % b"events")
+    assert received.startswith(b"HTTP/1.1 503 ")
+    assert b"\r\nConnection: close\r\n" in received
 
 
 async def test_what_came_before_the_101_goes_to_the_tunnel_after_it(door: Door, service: Service) -> None:

@@ -35,6 +35,9 @@ from outlive.types import Call, Index, Outcome, ReadMode, Reply
 
 OUTCOMES_PATH = b"/.well-known/outlive/outcomes/"
 """Followed by a request id in hexadecimal: what became of it."""
+_CLOSING = (503, 504, 507)
+"""Refusals that close the connection, so that the client reconnects elsewhere. Also, what became of one request of a
+connection must be known before the next is taken on it (P1, FIFO)."""
 _RESERVED_PATH = b"/.well-known/outlive/"
 
 _REROUTING = PREFIX_FIELDS.union(METHOD_OVERRIDES)
@@ -118,7 +121,7 @@ class Front:
         if is_rerouted and _may_be_ordered(self._policy, request.method, request.target, request.fields):
             answer = _bad_field("By a field that overrides its method or a part of its path, it may be a write.")
         if answer is not None:
-            respond(answer, self._ours, False)
+            respond(answer, self._ours, answer.status in _CLOSING)
         elif route.mode is Mode.ORDERED:
             self._submit(request, respond)
         elif route.mode is Mode.PASS and asks_for_websocket(request):
@@ -146,7 +149,8 @@ class Front:
         """Ask for a tunnel; without one, what the client sent behind its handshake is read by nobody."""
 
         def done(outcome: Outcome, upgrade: Upgrade | None) -> None:
-            respond(outcome, self._ours, upgrade is None and accept is not None, upgrade)
+            closes = upgrade is None and (accept is not None or outcome.status in _CLOSING)
+            respond(outcome, self._ours, closes, upgrade)
 
         if request.body:
             respond(_bad_field("A request that asks for an upgrade bears no content."), self._ours, True)
@@ -162,9 +166,7 @@ class Front:
             extra = b"Idempotency-Replayed: true\r\n" + extra
         if reply.index:
             extra = b"Outlive-Index: %d\r\n%b" % (reply.index, extra)
-        # Close after a refusal, so that the client reconnects elsewhere. And what became of one request of a connection
-        # must be known before the next is taken on it (P1, FIFO).
-        respond(reply.outcome, extra, reply.index == 0 and reply.outcome.status in (503, 504, 507))
+        respond(reply.outcome, extra, reply.index == 0 and reply.outcome.status in _CLOSING)
 
     def _answer_here(self, request: Request, route: Route) -> Outcome | None:
         """Return the answer to what is not the service's to answer, or None."""
