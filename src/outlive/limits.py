@@ -203,7 +203,7 @@ ANSWERS_BEAT_SECONDS = 0.25
 """How often a replica tells where it stands when nothing happens, so that lost messages are missed."""
 
 ANSWERS_OPEN_MAX = 64
-"""Answers kept whole while no majority gave the same. Of further ones, this copy can't name the parts that differ."""
+"""Answers kept whole while no majority gave the same. Of further ones, this copy can't name a field that differs."""
 
 ANSWERS_SYNC_SECONDS = 1.0
 """How often the disk has to take them: after a power cut at all replicas, later answers are not known any more."""

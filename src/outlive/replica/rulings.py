@@ -57,7 +57,7 @@ from outlive.durable import replace_file, with_checksum, without_checksum
 from outlive.errors import StorageBroken
 from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement
-from outlive.replica.answers import UNKNOWN, listed, without_fields
+from outlive.replica.answers import UNKNOWN, differing_part, listed, without_fields
 from outlive.replica.halts import Halts, Ruling
 from outlive.replica.letters import Letter
 from outlive.replica.notes import (
@@ -434,7 +434,7 @@ class Rulings:
             log.error("a command can't be undone here: the log starts after it", index=index, hint=STAYS_AWAY)
             self.on_undone_before_log(at)
         self._set_aside(Ruling(index, "operator"))
-        self.on_excused(index, at - 1, True)  # as lost; last, for this erases its own answer
+        self.on_excused(index, at - 1, True)  # this comes last, since it erases the command's own answer
 
     def _on_unrepeatable(self, at: Index, note: Unrepeatable) -> None:
         """Decide what follows when a copy can't give an agreed answer again.
@@ -582,6 +582,9 @@ def _differing(reports: Collection[Report]) -> str:
     told = [report.parts for report in reports if report.parts]
     names = dict.fromkeys(name for parts in told for name in parts)
     differing = [name for name in names if len({parts.get(name) for parts in told}) > 1]
+    if not differing:  # copies that were far ahead have kept only the digests
+        one, other, *_ = sorted({report.answer for report in reports} - {NEVER})
+        return differing_part(one, other, names)
     return "status" if "status" in differing else listed(differing)  # the rest follows, and may be of our own 502
 
 
