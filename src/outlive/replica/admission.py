@@ -45,6 +45,6 @@ class Admission:
     def too_late(self, ahead: int, seconds: float) -> bool:
         """Say whether a command behind `ahead` others should be refused, if its client waits for `seconds`.
 
-        One may always wait. Only then is the time of a command measured, so an estimate that is too high would stay.
+        One command may always queue. Times are measured only while one does, or a high estimate would never fall.
         """
         return ahead > 1 and ahead * self._seconds / self._commands > seconds * ADMISSION_SHARE

@@ -12,7 +12,7 @@ leave this replica only when each command that they rest on is agreed, and this 
 A command that failed with a 5xx at most copies may succeed in a replay. Such a copy is wrong, but it first executes on
 to the end of what is agreed, without telling anybody. This *scan* finds more such commands for `omissions`, which saves
 rebuilds. If the service hangs or ends in it, no command is blamed. `excuses` has the answers of which only the status
-counts. The table "A copy that differs" in ARCHITECTURE.md has all cases.
+counts. The table "A copy that differs" in ARCHITECTURE.md has all cases. At first, skip what is for `contract` alone.
 
 No second answer can be agreed, for two majorities share a copy, and only one answer of each copy counts. A copy that
 is rebuilt is held to what it told before, as it is to what is agreed. Only after a wrong answer does it answer anew,

@@ -529,7 +529,7 @@ class AnswerDesk:
     def _refusal_if_set_aside(self, waiter: Waiter) -> Outcome | None:
         """Return the refusal of a command that this copy has answered, and that is set aside now.
 
-        The rebuild would tell the same, but too late for the client. If the command failed here, only that does.
+        The rebuild would tell the same, but too late for the client. A command that got no answer here has to wait.
         """
         if (letter := self._majority.last_set_aside) is None or not waiter.executed_at:
             return None

@@ -125,7 +125,7 @@ class Failures:
         RESET                             as CUT_OFF, until one command is reset twice; from then on as UNANSWERED
         UNANSWERED, BROKEN or MALFORMED   502, see `broken_off`        the same, and compared with the agreed one
 
-        No command is suspected for a service that had missed its signs of life before.
+        A SILENT call makes no suspect if the service had missed its signs of life before.
         An agreed 503 that gets no answer twice in a row is left out: see `_agreed_got_no_answer`.
         """
         while True:

@@ -7,7 +7,7 @@ GET of that is answered with 2xx. From then on the heartbeat takes any status fo
 Any other service is told on a new connection that nothing more will come, and closes it if it lives. That is no
 request, so it changes nothing and stands in no access log. A service that never closes it (one on hypercorn) can't be
 judged like that, and is not suspected. `wiring.Copy._sign_is_due` has a table of when a busy one is asked.
-A write that waits shows a hang by itself: see `recovery`.
+A write that waits shows a hang by itself: see `failures`.
 
     who asks                       when                       with a ready path   without one
     `lack`                         at a start                 2xx                 a hang-up, or a malformed request
