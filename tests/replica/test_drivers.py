@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import random
 import re
 import socket
 import sqlite3
 import stat
+import subprocess
 import sys
 import tarfile
 import tomllib
@@ -381,6 +383,21 @@ def test_hard_links_are_kept_and_sockets_stay_out(place: Path) -> None:
     restore(DirectoryDriver(place), state)
     assert {name: data for name, (_, data) in described(place).items()} == {"one": b"same", "two": b"same"}
     assert (place / "one").samefile(place / "two")
+
+
+@pytest.mark.slow  # it takes root
+def test_files_of_two_file_systems_are_no_links_to_each_other(place: Path) -> None:
+    with contextlib.ExitStack() as mounts:
+        for volume in (place / "a", place / "b"):
+            volume.mkdir()
+            subprocess.run(["mount", "-t", "tmpfs", "tmpfs", volume], check=True)
+            mounts.callback(subprocess.run, ["umount", volume], check=True)
+            (volume / "one").write_text(volume.name)
+            (volume / "two").hardlink_to(volume / "one")
+        assert (place / "a/one").stat().st_ino == (place / "b/one").stat().st_ino
+        state = captured(DirectoryDriver(place))
+    restore(DirectoryDriver(place), state)
+    assert [path.read_text() for path in sorted(place.glob("*/*"))] == ["a", "a", "b", "b"]
 
 
 def test_extended_attributes_are_kept(place: Path) -> None:

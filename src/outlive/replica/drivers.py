@@ -310,7 +310,7 @@ class DirectoryDriver:
             what = f"the service writes {strays[0]} to its working directory, which no snapshot holds"
             raise Misbehaviour(what, "have it write to OUTLIVE_STATE_DIR, or {dir} on its command line")
         before = _stamps(self._directory)
-        names: dict[int, str] = {}
+        names: dict[tuple[int, int], str] = {}
         with tarfile.open(
             fileobj=cast("IO[bytes]", _Output(sink)), mode="w|", bufsize=PIECE_BYTES, format=tarfile.PAX_FORMAT
         ) as archive:
@@ -357,9 +357,10 @@ def _stamps(directory: Path) -> set[tuple[str, int, int]]:
     return stamps
 
 
-def _add(archive: tarfile.TarFile, path: Path, root: Path, names: dict[int, str]) -> None:
-    """Add what is at `path`. `names` has the first name of each file with several, by its inode."""
+def _add(archive: tarfile.TarFile, path: Path, root: Path, names: dict[tuple[int, int], str]) -> None:
+    """Add what is at `path`. `names` has the first name of each file with several, by its device and inode."""
     found = path.lstat()
+    inode = found.st_dev, found.st_ino
     info = tarfile.TarInfo(path.relative_to(root).as_posix())
     if len(os.fsencode(info.name)) > NAME_BYTES_MAX:
         what = f"the state holds a path of more than {NAME_BYTES_MAX} bytes, {info.name[:60]!r}..."
@@ -377,15 +378,15 @@ def _add(archive: tarfile.TarFile, path: Path, root: Path, names: dict[int, str]
         elif path.readlink().is_absolute():
             info.pax_headers = {_ABSOLUTE: "1"}
         archive.addfile(info)
-    elif found.st_ino in names:
-        info.type, info.linkname = tarfile.LNKTYPE, names[found.st_ino]
+    elif inode in names:
+        info.type, info.linkname = tarfile.LNKTYPE, names[inode]
         archive.addfile(info)
     elif stat.S_ISREG(found.st_mode):
         info.size = found.st_size
         with path.open("rb") as file:
             archive.addfile(info, file)
         if found.st_nlink > 1:
-            names[found.st_ino] = info.name
+            names[inode] = info.name
 
 
 def _set_attributes(path: Path, member: tarfile.TarInfo) -> None:
