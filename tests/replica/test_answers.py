@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -17,6 +19,7 @@ from outlive.replica.answers import (
     matching_count,
     of_other_requests,
     to_request,
+    told_by_majority,
     without_fields,
 )
 from outlive.replica.broken_off import broken_off
@@ -184,3 +187,17 @@ def test_a_failure_has_no_part_but_its_status() -> None:
 def test_no_field_is_blamed_where_fields_are_not_compared() -> None:
     digest_of = AnswerDigest()
     assert differing_part(digest_of(answer(body=b"1")), without_fields(digest_of(answer())), ["Location"]) == "the body"
+
+
+def test_no_answer_is_agreed_to_be_forgotten_while_a_copy_tells_it() -> None:
+    done, failed = AnswerDigest()(answer()), AnswerDigest()(answer(500))
+    for told in itertools.permutations([done + UNKNOWN, done + UNKNOWN, done + failed]):
+        assert told_by_majority(told, 2) == done
+    assert told_by_majority([UNKNOWN * 3, UNKNOWN * 3, UNKNOWN * 2 + failed], 2) == UNKNOWN * 2
+    assert told_by_majority([done + UNKNOWN, done + UNKNOWN, done], 2) == done + UNKNOWN
+
+
+@pytest.mark.parametrize("name", ["status", "body"])
+def test_a_field_is_not_taken_for_the_part_with_its_name(name: str) -> None:
+    one, other = (AnswerDigest().parts(answer(head=f"{name}: {value}\r\n".encode())) for value in "12")
+    assert [part for part in one if one[part] != other[part]] == [f"the field {name}"]

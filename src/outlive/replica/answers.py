@@ -152,7 +152,8 @@ class AnswerDigest:
         parts = {"status": _status_text(self(outcome)).encode()}
         if outcome.status >= 400:
             return parts
-        for name, line in self._meant(outcome.head):
+        for field, line in self._meant(outcome.head):
+            name = f"the field {field}" if field in ("status", "body") else field
             parts[name] = blake2b(parts.get(name, b"") + self._shared(line), digest_size=_BODY_BYTES).digest()
         return parts | {"body": blake2b(self._shared(outcome.body), digest_size=_BODY_BYTES).digest()}
 
@@ -380,7 +381,17 @@ def told_by_majority(told: Collection[bytes], majority: int) -> bytes:
     if count < majority:
         return b""
     longest = sorted((digests for digests in told if digests.startswith(digest)), key=len, reverse=True)[:majority]
-    return longest[-1] if all(digests.startswith(longest[-1]) for digests in longest) else digest
+    run = longest[-1] if all(digests.startswith(longest[-1]) for digests in longest) else digest
+    return _until_remembered(run, told) if UNKNOWN in run else run
+
+
+def _until_remembered(run: bytes, told: Collection[bytes]) -> bytes:
+    """Cut a run of digests before the first UNKNOWN for which a copy has told an answer."""
+    for start in range(0, len(run), DIGEST_BYTES):
+        at = slice(start, start + DIGEST_BYTES)
+        if run[at] == UNKNOWN and any(digests[at] not in (b"", UNKNOWN) for digests in told):
+            return run[:start]
+    return run
 
 
 def may_have_other_majority(told: Collection[bytes], digest: bytes, majority: int, *, may_yet_tell: bool) -> bool:
