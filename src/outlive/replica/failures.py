@@ -5,8 +5,9 @@ had just that call. In all other cases `recovery` rebuilds the copy, and here is
 
     the command at the service   who looks into it
     is not agreed yet            `rulings`: it is a suspect, and gets a trial
-    is agreed                    `inquest` if the service has ended; `omissions` if the command had failed before
-    there is none                `inquest` if the service has ended; nobody if it hangs
+    is agreed                    `inquest` if the service has ended; `omissions` if the command had got 503, or
+                                 another 5xx and is cut off now
+    there is none                `inquest` if the service has ended or takes no connection; nobody if it only hangs
 
 A `contract` service may have stored the command before it failed. So `starter` first asks the next one for its index.
 """
@@ -167,14 +168,15 @@ class Failures:
         that no living copy had.
         """
         if not saw_calls:
-            self._applier.stop()
+            self._applier.stop()  # from here on, no call is in flight
         agreement = self._majority.agreement
         if agreement.scanning:
             self._reset_penalties()
         elif not self._applier.in_flight or self._applier.current_index <= agreement.agreed:
             self._inquest.service_ended()
             self.on_service_failed()
-        self._suspect("ended")
+        if saw_calls:
+            self._suspect("ended")
 
     def _suspect_lost(self, why: str) -> None:
         """The calls of a living service may have been executed or not. Alone on a rebuilt one it will show."""
