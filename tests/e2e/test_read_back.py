@@ -244,6 +244,13 @@ def test_a_start_that_changes_a_row_loses_nothing(clusters: Clusters) -> None:
     assert "a start from a snapshot changes notes.db, table notes, row 1" in cluster.log()
 
 
+def test_a_service_that_leaves_its_directory_empty_loses_nothing(clusters: Clusters) -> None:
+    """Its notes are in memory. An empty snapshot used to stand for them."""
+    cluster = restarted(clusters, NOTES, "--state", "directory")
+    assert [answer.body for answer in cluster.ask_apps("/notes")] == [b'[{"text": "running"}]'] * 3
+    assert "OUTLIVE_STATE_DIR is empty" in cluster.log()
+
+
 def test_the_same_rows_in_other_bytes_are_the_same_state(clusters: Clusters) -> None:
     cluster = restarted(clusters, ROWS, "--state", "directory")
     assert "have parted" not in cluster.log()

@@ -295,6 +295,8 @@ def copy(
     if not (order.status().point or made.majority.agreement.secure()):  # or a later start would take it for lost
         raise StorageBroken(f"the record of answers can't be written - {options.answers}", "check the disk")
     made.recovery.starter.can_be_emptied = place(config).uses_state_dir
+    if config.state == "directory" and made.checkpoints:
+        made.checkpoints.uses_state_dir = place(config).uses_state_dir
     if config.state == "volatile":
         process.watches_late_workers = True
         if made.checkpoints:

@@ -129,6 +129,8 @@ class Checkpoints:
         self.is_ready: Callable[[], bool] = lambda: True
         self.has_new_worker: Callable[[], bool] | None = None
         """Asked where the state is in memory, of which such a worker has none. Blocks."""
+        self.uses_state_dir: Callable[[], bool] | None = None
+        """Asked where a snapshot is that directory. Blocks."""
         self.samples: Samples | None = None
         self.version = ""
         """Of the service: another one may have to migrate the state."""
@@ -248,6 +250,7 @@ class Checkpoints:
         since, bans = loop.time(), self._store.bans
         async with contextlib.AsyncExitStack() as stack:
             try:
+                await self._refuse_unused_directory(facts.base.index)
                 writer = await stack.enter_async_context(Draft(self._store))
                 service = await asyncio.to_thread(_capture, self._driver, writer)
                 # Only now: a service that closes its database after an answer would disturb the capture.
@@ -267,6 +270,13 @@ class Checkpoints:
             self._store.ban(snapshot.index, snapshot.index)
             return None
         return snapshot
+
+    async def _refuse_unused_directory(self, index: Index) -> None:
+        """A service that keeps its state elsewhere would lose it all. One that had files before may delete them."""
+        is_first = index > 0 and not any(snapshot.index for snapshot in self._store.held)
+        if is_first and self.uses_state_dir is not None and not await asyncio.to_thread(self.uses_state_dir):
+            hint = "keep its state there, or leave out --state directory; if empty is right, have it keep any file"
+            raise Misbehaviour("the service has had writes, and OUTLIVE_STATE_DIR is empty", hint)
 
     async def _is_confirmed(self, index: Index, stretch: int) -> bool:
         """Wait for a majority's answers up to `index`, and say whether the state that was read there may be kept."""
