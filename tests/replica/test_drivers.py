@@ -391,7 +391,7 @@ def test_files_of_two_file_systems_are_no_links_to_each_other(place: Path) -> No
         for volume in (place / "a", place / "b"):
             volume.mkdir()
             subprocess.run(["mount", "-t", "tmpfs", "tmpfs", volume], check=True)
-            mounts.callback(subprocess.run, ["umount", volume], check=True)
+            mounts.callback(subprocess.check_call, ["umount", volume])
             (volume / "one").write_text(volume.name)
             (volume / "two").hardlink_to(volume / "one")
         assert (place / "a/one").stat().st_ino == (place / "b/one").stat().st_ino

@@ -14,12 +14,12 @@ to the end of what is agreed, without telling anybody. This *scan* finds more su
 rebuilds. If the service hangs or ends in it, no command is blamed. `excuses` has the answers of which only the status
 counts. The table "A copy that differs" in ARCHITECTURE.md has all cases. At first, skip what is for `contract` alone.
 
-No second answer can be agreed, for two majorities share a copy, and only one answer of each copy counts. A copy that
-is rebuilt is held to what it told before, as it is to what is agreed. Only after a wrong answer does it answer anew,
-and by then `Peer.hold_to` has dropped what it told from there on. One that executed a command and forgot the answer
-goes with the first that it hears. Majorities that are two changes of members apart need not share a copy: see
-`_may_contradict`. Only notes in the log change an agreed answer. They may weaken it to its status (`excuse`). An
-operator's may also set its command aside, or give it up, so that a failure can take its place (`keep_failure`).
+No second answer can be agreed, for two majorities share a copy, and only one answer of each copy counts. A rebuilt copy
+is held to what it told before. Only after a wrong answer does it answer anew, once `Peer.hold_to` has dropped the old.
+One whose ledger says UNKNOWN goes with the first answer that it hears. Majorities two changes of members apart need not
+share a copy: see `_may_contradict`. Notes in the log may weaken an agreed answer to its status (`excuse`), and an
+operator's may set its command aside, or give it up (`keep_failure`). The exception is a power cut: it may take a
+ledger's last second, so that a copy votes twice (`may_have_forgotten`). Decision 0020 says why we accept that.
 
 These indices say how far things are. Always confirmed <= agreed <= ledger.last.
 `executed` is behind `agreed` in a replay, and ahead of it while the peers' answers are on their way.

@@ -293,7 +293,7 @@ class Majority:
             return
         if status_of(answer) >= 300:
             self._warn_of_possible_loss(index, command, outcome, answer)
-        self.agreement.record(index, answer, more=more)
+        self.agreement.record(index, answer, more=more)  # the step that a healthy write is here for
         self._keep_new_failures()
         self._remember_omission()
         if self.agreement.in_contract_state:

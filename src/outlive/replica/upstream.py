@@ -21,6 +21,7 @@ from outlive.replica.calls import Answer, CallFailed, Connection, Fate, connect
 from outlive.replica.service import Service
 
 RESTARTING = "the service is being restarted"
+JUST_WOKEN_SECONDS = 5.0
 
 
 class _Waiting(NamedTuple):
@@ -122,7 +123,7 @@ class Upstream:
     @property
     def has_just_woken(self) -> bool:
         """Whether the machine stood still a moment ago. A server then finds its kept connections idle for too long."""
-        return self._loop.time() - self._woke_at < limits.CALL_SECONDS
+        return self._loop.time() - self._woke_at < JUST_WOKEN_SECONDS
 
     def was_busy_since(self, time: float) -> bool:
         """Say whether a call is on its way, or a slow one was since then."""
