@@ -11,7 +11,7 @@ import pytest
 from tests.ops.test_drill import NOTES, drilled
 from tests.replica.parts import batch_of, command
 from tests.storage.made import CLUSTER, made
-from tests.storage.spoiling import BALLOT
+from tests.storage.spoiling import BALLOT, spoil
 
 from outlive import limits
 from outlive.config import RouteConfig, RunConfig, SnapshotConfig, load_sidecar, route_policy
@@ -191,7 +191,7 @@ def test_a_run_without_drills_does_not_turn_off_the_check_of_the_next(tmp_path: 
     assert "leave state out" in note
 
 
-@pytest.mark.parametrize("fault", ["damaged", "cut", "no start"])
+@pytest.mark.parametrize("fault", ["damaged", "damaged log", "cut", "no start"])
 def test_a_replica_that_cannot_be_checked_hides_no_other(tmp_path: Path, fault: str) -> None:
     for name in "ab":
         (tmp_path / name).mkdir()
@@ -199,6 +199,8 @@ def test_a_replica_that_cannot_be_checked_hides_no_other(tmp_path: Path, fault: 
     if slot := {"cut": 2, "no start": 1}.get(fault):
         with closing(LmdbStore(*first)) as store:
             store.commit([Persist(1, BALLOT, (), 2, None, Base(slot, slot, BALLOT))])
+    elif fault == "damaged log":
+        spoil(first.directory, Vote(BALLOT, batch_of(msgspec.structs.replace(command(1), head=LIKE))))
     else:
         with first.held()[0].path.open("r+b") as file:
             file.write(b"??")

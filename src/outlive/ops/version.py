@@ -197,10 +197,10 @@ class Stopped(NamedTuple):
             return store.recover().base.slot
 
     def can_be_checked(self) -> bool:
-        """Say whether it has some log before its newest snapshot, and the state with which that log starts."""
-        with contextlib.suppress(StorageBroken):  # its sidecar names the damage
-            start = self.log_start()
-            return bool(not start or self.snapshot_at(start)) and start < self.held()[0].slot
+        """Say whether it has a sound log before its newest snapshot, and the state with which that log starts."""
+        with contextlib.suppress(StorageBroken), self._store() as store:  # its sidecar names the damage
+            start = store.recover().base.slot
+            return not store.damaged and bool(not start or self.snapshot_at(start)) and start < self.held()[0].slot
         return False
 
     def starts_after(self, slot: Slot) -> bool:
