@@ -288,6 +288,11 @@ def test_a_drill_that_runs_is_not_said_to_wait_for_snapshots() -> None:
     assert view.last_drill([running]) == ["a restore drill is running at r1"]
 
 
+def test_a_difference_that_drills_keep_finding_is_told() -> None:
+    row = READY | {"snapshots": {"drill": {"result": "none", "unclear": {"r3": "it found a difference in /t"}}}}
+    assert view.doubts([row]) == [view.UNCLEAR_DRILLS % ("r1", "r3", "it found a difference in /t")]
+
+
 def test_the_copy_that_answers_all_reads_is_named() -> None:
     assert view.troubles([READY, READY | {"name": "r2", "answers_all_reads": True}]) == [view.ONE_READER % "r2"]
 

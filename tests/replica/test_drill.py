@@ -140,7 +140,7 @@ async def test_followers_drill_for_all_by_the_snapshots_of_each_other(cluster: C
     (((end, start), begin, last),) = first.seen
     assert begin == start + 1
     assert last >= end
-    assert first.drill.statistics() == ("passed", "", start, end, (), False)
+    assert first.drill.statistics() == ("passed", "", start, end, (), False, {})
     assert first.copy.transfer._choice_to_borrow() is None, "it does not fetch it again"
     assert [snapshot.index for snapshot in first.copy.store.held] == [start], "it never begins with the peer's"
     await cluster.goes_on((limits.DRILL_CHECKPOINTS + 1) * DISTANCE)
@@ -430,6 +430,21 @@ async def test_a_difference_that_is_unclear_neither_stops_writes_nor_cuts_the_lo
         await until(lambda: put_off(logs))
     assert "it was restarted" in put_off(logs)[0]
     assert not any(member.parted or member.copy.store.proven_slot for member in cluster.members)
+
+
+async def test_a_difference_that_stays_unclear_is_shown_until_that_peer_is_compared(tmp_path: Path) -> None:
+    """Drills with the third copy may pass meanwhile, and all would look well."""
+    cluster = Cluster(tmp_path, 2)
+    try:
+        for report, shown in ((DrillReport("unclear", "it was restarted"), True), (DrillReport("passed"), False)):
+            for member in cluster.members:
+                member.report = report
+            async with asyncio.timeout(60):
+                while any(member.drill.statistics().unclear for member in cluster.members) != shown:
+                    await cluster.goes_on(DISTANCE)
+    finally:
+        for member in cluster.members:
+            await member.close()
 
 
 async def test_a_copy_that_may_start_no_second_one_trusts_its_snapshots_and_proves_none(tmp_path: Path) -> None:

@@ -366,17 +366,19 @@ def keep_contract(drilled: Drilled, index: Callable[[list[int]], int]) -> list[s
 
 
 @pytest.mark.parametrize(
-    ("forgotten", "last_stored", "result", "why"),
+    ("forgotten", "replayed", "living", "result", "why"),
     [
-        (START, END, "parted", ""),
-        (10, END, "unclear", RESTARTED),
-        (START, END - 1, "unclear", INDEX_NOT_STORED),
+        (START, END, END, "parted", ""),
+        (10, END, END, "unclear", RESTARTED),
+        (START, END - 1, END, "unclear", INDEX_NOT_STORED),
+        (START, END - 1, END - 1, "parted", ""),
     ],
 )
 async def test_a_contract_copy_has_parted_only_if_nothing_else_explains_its_state(
-    drilled: Drilled, forgotten: int, last_stored: int, result: str, why: str
+    drilled: Drilled, forgotten: int, replayed: int, living: int, result: str, why: str
 ) -> None:
-    keep_contract(drilled, lambda notes: min(len(notes), last_stored))
+    """The living copy lacks the note 10. Its last index is `living`, and that of a replay is `replayed`."""
+    keep_contract(drilled, lambda notes: len(notes) if END not in notes else replayed if 10 in notes else living)
     sessions = SessionTable()
     sessions.store(forgotten, command(forgotten), OUTCOME_FORGOTTEN)
     drilled.sessions = list(sessions.dump())
@@ -384,6 +386,12 @@ async def test_a_contract_copy_has_parted_only_if_nothing_else_explains_its_stat
     assert report.result == result
     assert report.why.endswith(why)
     assert await drilled.report(ALL) == DrillReport("passed")
+
+
+async def test_nothing_excuses_a_contract_service_whose_replays_differ(drilled: Drilled) -> None:
+    keep_contract(drilled, lambda notes: len(notes) - (notes != ALL and len(notes) == END))
+    drilled.service.note = lambda body: random.random()
+    assert (await drilled.report(ALL)).difference == Difference("/notes/3", "", CHANCE)
 
 
 async def test_a_contract_service_that_finds_a_state_elsewhere_is_given_nothing(drilled: Drilled) -> None:

@@ -73,6 +73,7 @@ DEPLOY_HINT = (
     "if those are the changes that you meant, nothing is to be done; if a deploy has lost something, go back before"
     " more is written: docs/operations.md, A deploy"
 )
+UNCLEAR_DRILLS = "drills at %s can't tell whether %s has parted: %s - compare the data of the copies yourself"
 MIGRATED_HINT = "nothing is to be done if this version migrates it as follows"
 PARTED_HINT = (
     "look for a read that changes something, a clock, chance, or an export whose order varies, and mend it by a deploy,"
@@ -274,6 +275,8 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     ]
     for name in sorted({name for row in rows for name in _drill(row).get("not_compared", ())}):
         lines.append(f"a drill got no snapshot of {name} in time, so it may part unseen - see its disk and its log")
+    for row in rows:
+        lines += [UNCLEAR_DRILLS % (row["name"], *found) for found in _drill(row).get("unclear", {}).items()]
     failures = {row["name"]: (row.get("snapshots") or {}).get("why_failed") for row in rows}
     for why in dict.fromkeys(filter(None, failures.values())):
         where = ", ".join(name for name in failures if failures[name] == why)

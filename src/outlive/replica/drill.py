@@ -22,7 +22,7 @@ import asyncio
 import errno
 import os
 import random
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -46,6 +46,8 @@ WORK = "work"
 _PART = ".log"
 _ERRORS = "server-errors.json"
 NOT_COMPARED = "a copy is not compared: no snapshot of it came in time"
+UNCLEAR_IN_A_ROW = 2
+"""After so many drills with one peer that found a difference and gave no verdict, the operator is told."""
 
 
 class Parted(NamedTuple):
@@ -87,6 +89,8 @@ class DrillStatistics(NamedTuple):
     """Peers that a drill here has waited for in vain, and that none here has compared since."""
     under_way: bool = False
     """Another drill is running here."""
+    unclear: dict[str, str] = {}  # noqa: RUF012 - nobody changes it
+    """By peer, the difference that the last drills with it have found, and could not judge."""
 
 
 class Drill:
@@ -124,6 +128,8 @@ class Drill:
         self._passed_over: Counter[ReplicaId] = Counter()
         """By peer, how many drills here in a row were with others."""
         self._not_compared: set[ReplicaId] = set()
+        self._unclear: dict[ReplicaId, deque[str]] = {}
+        """By peer, why the last drills with it came to no verdict, as long as none has since."""
         self._under_way = False
         store.proven_slot = 0  # from now on the log is trimmed only as far as a drill has passed
 
@@ -131,7 +137,8 @@ class Drill:
         """Return what is known to operators."""
         voters = self._ordering.membership.voters
         not_compared = tuple(f"r{one}" for one in voters if one in self._not_compared)
-        return self._statistics._replace(not_compared=not_compared, under_way=self._under_way)
+        unclear = {f"r{one}": whys[-1] for one in voters if len(whys := self._unclear.get(one, [])) == UNCLEAR_IN_A_ROW}
+        return self._statistics._replace(not_compared=not_compared, under_way=self._under_way, unclear=unclear)
 
     @property
     def ended_badly(self) -> bool:
@@ -231,6 +238,7 @@ class Drill:
         self._passed_over.update(peers)
         self._passed_over[compared] = 0
         self._not_compared.discard(compared)
+        self._unclear.pop(compared, None)
         if overdue != compared and overdue in peers:
             self._passed_over[overdue] = 0
             self._not_compared.add(overdue)
@@ -255,6 +263,7 @@ class Drill:
         if bans != self._store.bans:
             raise Misuse("snapshots were dropped meanwhile, and these may have been among them")
         if report.result == "unclear":
+            self._unclear.setdefault(taken_by, deque(maxlen=UNCLEAR_IN_A_ROW)).append(report.why)
             raise Misuse(report.why, "the next drill will tell")
         if report.difference is not None and start.manifest.version != end.manifest.version:
             raise Misuse(

@@ -7,9 +7,9 @@ snapshots leave out.
     a restore changes the export                                   failed
     the states are equal, but a read or a write is misanswered     failed
     the states are equal                                           passed
-    a `contract` service has an excuse                             unclear
     a restore changes either of the two states                     failed
     two replays differ                                             parted
+    a `contract` service has an excuse                             unclear
     a write is misanswered, or a read before the replay            failed
     anything else                                                  parted
 
@@ -48,7 +48,7 @@ REPLAYS_MAX = 8 + ONE_BY_ONE_MAX
 MEND = "mend the export or the restore; only if that place holds no state"
 NO_END = f"a second copy of the service fails other requests in each of {REPLAYS_MAX} replays"
 RESTARTED = "the living copy was restarted meanwhile, and has forgotten which requests failed"
-INDEX_NOT_STORED = "the last command did not store its index, and a read may have raised the living copy's index"
+INDEX_NOT_STORED = "the last command did not store its index, and the living copy's index is another, as after a read"
 
 
 class DrillReport(msgspec.Struct, frozen=True):
@@ -112,21 +112,33 @@ class _Drill(NamedTuple):
 
     async def _explain(self, difference: Difference, replay: Replay, misread: Difference | None) -> DrillReport:
         """Say why a replay came to another state. Only "parted" stops all writes, so all else is ruled out first."""
-        stand_in, start, end, log, living = self
-        if why := _why_not_comparable(replay, living, start.index, end.index):
-            return DrillReport("unclear", f"it found a difference in {difference}, but {why}")
-        for state in (end, replay.state):  # it may be only the export that differs
-            if lost := stand_in.between(state, (await stand_in.carry_on(state)).state):
-                return not_taken_back(lost)
+        stand_in, _, end, log, living = self
+        of_living = await stand_in.carry_on(end)
+        lost = stand_in.between(end, of_living.state)  # it may be only the export that differs
+        if lost := lost or stand_in.between(replay.state, (await stand_in.carry_on(replay.state)).state):
+            return not_taken_back(lost)
         await asyncio.sleep(limits.CLOCK_STEP_SECONDS)
         if by_chance := stand_in.between(replay.state, (await self._replay_without(replay.left_out)).state):
             return DrillReport("parted", difference=by_chance)
+        if why := self._why_not_comparable(replay, of_living):
+            return DrillReport("unclear", f"it found a difference in {difference}, but {why}")
         if wrong := misread or await self._wrong_write(replay, stand_in.misexecuted):
             report = self._failed(wrong, replay)  # a living copy gave that answer, so the stand-in lacks state
             return msgspec.structs.replace(report, why=f"{report.why}; the states differ too, in {difference}")
         suspect = _let_through(replay, living, log)
         cause = DAMAGE if difference.cause == DAMAGE else f"{suspect}, {INCOMPLETE}" if suspect else INCOMPLETE
         return DrillReport("parted", difference=msgspec.structs.replace(difference, cause=cause))
+
+    def _why_not_comparable(self, replay: Replay, of_living: Replay) -> str:
+        """Say why a `contract` service may rightly come to something else than the living copy did, if it may.
+
+        `of_living` has only restored that copy's snapshot, so it tells that copy's index.
+        """
+        if replay.told_index is None:
+            return ""
+        if any(self.start.index < index and outcome == OUTCOME_FORGOTTEN for index, outcome in self.living.items()):
+            return RESTARTED
+        return "" if replay.told_index in (self.end.index, of_living.told_index) else INDEX_NOT_STORED
 
     async def _replay_without(self, left_out: frozenset[Index]) -> Replay:
         return await self.stand_in.carry_on(self.start, self.log, self.end, left_out)
@@ -162,15 +174,6 @@ def _let_through(replay: Replay, living: Mapping[Index, Outcome], log: Sequence[
         if (status := _status(living, index)) in TRY_LATER and _status(replay.outcomes, index) < 400:
             return LET_THROUGH % (request_line(command.head), status)
     return ""
-
-
-def _why_not_comparable(replay: Replay, living: Mapping[Index, Outcome], start: Index, end: Index) -> str:
-    """Say why a `contract` service may rightly come to something else than the `living` copy did, if it may."""
-    if replay.told_index is None:
-        return ""
-    if any(start < index and outcome == OUTCOME_FORGOTTEN for index, outcome in living.items()):
-        return RESTARTED
-    return "" if replay.told_index == end else INDEX_NOT_STORED
 
 
 async def like_living(
