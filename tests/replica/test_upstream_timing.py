@@ -8,6 +8,7 @@ import socket
 import time
 
 import pytest
+from tests.replica import test_reads
 from tests.replica.alone import Copy
 from tests.replica.parts import Held, Request, TinyService, hang, http, raw, until
 from tests.replica.test_upstream import GET, POST, Connect, ask
@@ -93,6 +94,16 @@ async def test_a_call_waits_for_room_in_the_listen_queue(connect: Connect, monke
         with busy.accept()[0] as served:
             served.sendall(http(b"late"))
             assert isinstance(await asked, Outcome)
+
+
+async def test_a_trial_waits_for_a_read_that_has_no_connection_yet() -> None:
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as busy, socket.create_connection(busy.getsockname()):
+        copy = test_reads.Copy(f"127.0.0.1:{busy.getsockname()[1]}")
+        copy.pool.call(GET, b"GET", lambda answer: None)
+        await until(lambda: copy.pool.waiting_seconds)
+        is_reading = copy.majority.rulings.is_reading()
+        await copy.close()
+    assert is_reading
 
 
 async def test_steady_reads_keep_no_write_from_a_service_that_serves_one_connection_at_a_time(

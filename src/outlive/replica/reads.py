@@ -134,7 +134,7 @@ class Reads:
         self._agreement = applier.majority.agreement
         self._pool = pool
         self._passes = passes
-        applier.majority.rulings.is_reading = lambda: pool.busy
+        applier.majority.rulings.is_reading = lambda: pool.busy or pool.waiting_seconds > 0
         self._exclusive = exclusive
         self._named = "", 0
         self._loop = asyncio.get_running_loop()

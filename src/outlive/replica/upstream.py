@@ -117,7 +117,7 @@ class Upstream:
 
     @property
     def busy(self) -> bool:
-        """Whether a call is on its way."""
+        """Whether a call has been sent, and has not ended. One that waits for a connection has `waiting_seconds`."""
         return any(each.busy for each in (*self._full, *self._with_room))
 
     @property
