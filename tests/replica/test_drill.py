@@ -7,6 +7,7 @@ import re
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
+from typing import Literal
 
 import pytest
 from structlog.testing import capture_logs
@@ -150,8 +151,9 @@ async def test_followers_drill_for_all_by_the_snapshots_of_each_other(cluster: C
 
 
 @pytest.mark.parametrize("comes", [True, False])
+@pytest.mark.parametrize("result", ["passed", "unclear"])
 async def test_a_peer_that_is_never_the_first_with_a_snapshot_is_waited_for(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, *, comes: bool
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, result: Literal["passed", "unclear"], *, comes: bool
 ) -> None:
     """The leader holds no drills. The followers compared each other for ever, and its copy could part unseen."""
     choose, compared = Transfer._choice_to_borrow, list[ReplicaId]()
@@ -165,8 +167,10 @@ async def test_a_peer_that_is_never_the_first_with_a_snapshot_is_waited_for(
 
     def warnings() -> list[str]:
         drills = (member.drill.statistics()._asdict() for member in cluster.members)
-        return doubts([{"name": "", "snapshots": {"drill": one}} for one in drills])
+        return doubts([{"name": "", "snapshots": {"drill": one | {"unclear": {}}}} for one in drills])
 
+    for member in cluster.members:
+        member.report = DrillReport(result)
     monkeypatch.setattr(Transfer, "_choice_to_borrow", leader_is_late)
     while ReplicaId(1) not in compared and not warnings():
         assert len(cluster.log) < 8 * limits.DRILL_CHECKPOINTS * DISTANCE

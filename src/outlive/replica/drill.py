@@ -7,6 +7,7 @@ equal. It takes place in a process of its own; here is decided when, and what fo
     passed    the earlier snapshot is *proven*: peers fetch it, and every replica may trim its log up to there
     failed    the log is kept from the last proven snapshot on, and the operator is told why
     parted    equal commands led to another state: the same, and by `on_parted` all writes are refused
+    unclear   a difference may be harmless: the drill is put off, and the operator is told if that happens again
 
 Which replica it falls to is drawn, with the last proven snapshot as the seed, so that they agree without a word. Where
 two think that it is theirs, only time is lost. Where there can be no drills, every snapshot counts as proven.
@@ -46,6 +47,7 @@ WORK = "work"
 _PART = ".log"
 _ERRORS = "server-errors.json"
 NOT_COMPARED = "a copy is not compared: no snapshot of it came in time"
+OTHER_VERSION = "it found a difference, but the peer runs another version (have all replicas run the same)"
 UNCLEAR_IN_A_ROW = 2
 """After so many drills with one peer that found a difference and gave no verdict, the operator is told."""
 
@@ -137,7 +139,8 @@ class Drill:
         """Return what is known to operators."""
         voters = self._ordering.membership.voters
         not_compared = tuple(f"r{one}" for one in voters if one in self._not_compared)
-        unclear = {f"r{one}": whys[-1] for one in voters if len(whys := self._unclear.get(one, [])) == UNCLEAR_IN_A_ROW}
+        lasting = {one: whys[-1] for one, whys in self._unclear.items() if len(whys) == UNCLEAR_IN_A_ROW}
+        unclear = {f"r{one}": lasting[one] for one in voters if one in lasting}
         return self._statistics._replace(not_compared=not_compared, under_way=self._under_way, unclear=unclear)
 
     @property
@@ -238,7 +241,6 @@ class Drill:
         self._passed_over.update(peers)
         self._passed_over[compared] = 0
         self._not_compared.discard(compared)
-        self._unclear.pop(compared, None)
         if overdue != compared and overdue in peers:
             self._passed_over[overdue] = 0
             self._not_compared.add(overdue)
@@ -262,15 +264,14 @@ class Drill:
             await asyncio.to_thread(remove_tree, self._stage.home)  # it may be what has filled the disk
         if bans != self._store.bans:
             raise Misuse("snapshots were dropped meanwhile, and these may have been among them")
+        self._count_turn(taken_by, overdue)  # also without a verdict, or every later drill would be with this peer
+        if report.difference is not None and start.manifest.version != end.manifest.version:
+            report = DrillReport("unclear", OTHER_VERSION)
         if report.result == "unclear":
             self._unclear.setdefault(taken_by, deque(maxlen=UNCLEAR_IN_A_ROW)).append(report.why)
             raise Misuse(report.why, "the next drill will tell")
-        if report.difference is not None and start.manifest.version != end.manifest.version:
-            raise Misuse(
-                "it found a difference, but a peer's snapshot is of another version", "have all replicas run the same"
-            )
+        self._unclear.pop(taken_by, None)
         self._tried = max(start.slot, last)  # after an older `start`, the same drill would be due again at once
-        self._count_turn(taken_by, overdue)
         self._conclude(self.review(report, end), start, end, taken_by)
 
     async def _lay_out(self, start: Snapshot, end: Snapshot) -> None:

@@ -251,7 +251,7 @@ class StandIn:
             os.link(start.path, room / "start")
             store.adopt(Snapshot(room / "start", start.data))
         past = Past(facts.base, facts.membership, log)
-        lane = Upstream(options.address, options.http, 1, depth=options.pipeline)
+        lane = Upstream(options.address, options.http, 1, depth=options.pipeline)  # `ops/stand_in.py` sets its time
         pool = Upstream(options.address, options.http, 1)
         lane.watch(self._service)
         alone = options.majority._replace(wait=False, first_life=True)

@@ -32,8 +32,9 @@ Nobody tells AnswerDesk that the service is gone. It sees that `Applier.stretch`
 
 Questions are set the same way. Rulings asks Reads whether the service `is_reading`, before it lets a suspect in.
 The ordering asks Recovery whether the copy `keeps_up`, before it lets a newcomer vote.
-Two questions take real directories and processes, so `ops/compose.py` sets them: `Starter.can_be_emptied` and
-`Checkpoints.has_new_worker`. Applier sets two itself. The lane asks Agreement whether to be `patient` with a command.
+Questions about real directories and processes are set by `ops/compose.py`: `Starter.can_be_emptied`, the driver's
+`is_port_shared`, and `has_new_worker` and `uses_state_dir` of Checkpoints.
+Applier sets two itself. The lane asks Agreement whether to be `patient` with a command.
 Majority asks Applier what was `last_sent`, which decides whether a ruling has this copy rebuilt.
 
 The sidecar builds a `Copy` over real sockets, disks and processes; the simulator builds the same over modelled ones.
