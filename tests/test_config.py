@@ -243,6 +243,12 @@ def test_a_snapshot_driver_must_fit_the_state(lines: str, problem: str) -> None:
     assert refusal(lines) == (problem,)
 
 
+def test_an_empty_place_is_not_ignored() -> None:
+    """An unset variable in a start script gives one. All of a JSON export would lie within it."""
+    with pytest.raises(ConfigRefused, match=r"snapshot\.ignore.* not empty"):
+        load_run({"snapshot": {"ignore": ["/at", ""]}})
+
+
 def test_snapshot_drivers_that_fit(monkeypatch: pytest.MonkeyPatch) -> None:
     for state in ("volatile", "contract"):
         assert load_run({"state": state, "snapshot": {"driver": "http", "entries": 7}}).run.snapshot.entries == 7

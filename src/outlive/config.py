@@ -63,6 +63,10 @@ Answers = Annotated[
     Meta(description='"majority" (an answer leaves once most copies gave the same) or "first" (at once)'),
 ]
 FieldNames = Annotated[list[str], Meta(description='a list of field names, as in ["Date"]')]
+Places = Annotated[
+    list[Annotated[str, Meta(min_length=1)]],  # all of a JSON export lies within the empty one
+    Meta(description='a list of places in the state that are not empty, as in ["/exported_at"]'),
+]
 Loop = Annotated[Literal["auto", "asyncio", "uvloop"], Meta(description='"auto", "asyncio" or "uvloop"')]
 Mode = Annotated[Literal["ordered", "read", "stale", "pass"], Meta(description='"ordered", "read", "stale" or "pass"')]
 Pipeline = Annotated[
@@ -123,7 +127,7 @@ class SnapshotConfig(Struct, frozen=True, forbid_unknown_fields=True):
     """The log is not cut before a new version of the service has executed so many new commands."""
     drill: Annotated[bool, Meta(description="true or false")] = True
     """Start a second copy of the service from a snapshot now and then, before the log is trimmed behind it."""
-    ignore: Annotated[list[str], Meta(description='a list of places in the state, as in ["/exported_at"]')] = []
+    ignore: Places = []
     """Places that may change in a restore, or differ between copies. `*` stands for anything."""
 
 
