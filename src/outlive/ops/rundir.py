@@ -372,9 +372,9 @@ class RunDirectory:
             )
             raise IdentityRefused(
                 f"{change}, and the snapshots have failed a restore or a drill{way_back} - {self.path}",
-                "if this change mends that, and answers requests as the last version did, add --keep-log; if a flag"
-                " does, run the last version once with that; if the cause has passed, run it and write once; if copies"
-                f" have parted, run it and drop the dead letter{self._how_to_undo()}; `outlive logs` says what failed",
+                "if this change mends that, and answers requests as the last version did, add --keep-log; otherwise run"
+                " the last version once more, with the flag that mends it if there is one, drop the dead letter if"
+                f" writes are refused, and write once{self._how_to_undo()}; `outlive logs` says what failed",
             )
 
     def _undoes_deploy(self, cluster: ClusterInfo, version: Version) -> bool:

@@ -8,6 +8,7 @@ replica that is told to end.
 Deliveries to this copy stand still while its service hands over its state and answers the sample reads, and while the
 session table is copied. Writing the table and bringing all to the disk happens afterwards. The snapshot counts only
 once a majority of the copies has given the same answers up to there.
+
 Reads go on throughout. A checkpoint that fails is told of and counted, and the next one
 comes in its turn: the log is still there. Only if it may have ended the service does the next come later: `Respite`.
 """

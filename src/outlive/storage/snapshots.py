@@ -480,7 +480,7 @@ class SnapshotStore:
         self._banned |= {(first, last)}
         for snapshot in self._held:
             if first <= snapshot.index <= last:
-                self.quarantine(snapshot, "what it holds is not the same everywhere, or undone")
+                self.quarantine(snapshot, "it is from a time when copies may have differed, or that was undone")
 
     def is_banned(self, index: Index) -> bool:
         """Say whether a ban has named an index. A peer that has not read its note may still offer such a snapshot."""
