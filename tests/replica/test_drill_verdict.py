@@ -394,6 +394,23 @@ async def test_nothing_excuses_a_contract_service_whose_replays_differ(drilled: 
     assert (await drilled.report(ALL)).difference == Difference("/notes/3", "", CHANCE)
 
 
+async def test_a_passing_failure_in_the_second_replay_takes_no_excuse_away(drilled: Drilled) -> None:
+    keep_contract(drilled, lambda notes: len(notes) and (END - 1 if 10 in notes else END))
+    serve, tries = drilled.service.answer, 0
+
+    async def fail_second_try(request: Request, writer: asyncio.StreamWriter) -> None:
+        nonlocal tries
+        tries += request.body == b"20"
+        if request.body == b"20" and tries == 2:
+            writer.write(http(b"", 500))
+        else:
+            await serve(request, writer)
+
+    drilled.service.answer = fail_second_try
+    assert (await drilled.report([number for number in ALL if number != 10])).result == "unclear"
+    assert tries == 2
+
+
 async def test_a_contract_service_that_finds_a_state_elsewhere_is_given_nothing(drilled: Drilled) -> None:
     """That is the living copy's, which a restore would set back."""
     asked = keep_contract(drilled, lambda notes: END)

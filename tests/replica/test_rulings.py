@@ -456,14 +456,15 @@ async def test_who_may_have_answered_in_an_earlier_life_reports_nothing_and_an_o
     await until(lambda: three.views[ONE].rulings.undecided == 0)
 
 
+@pytest.mark.parametrize(("status", "part"), [(200, "the body"), (500, "status")])
 async def test_a_halt_names_what_differs_though_the_answers_were_not_kept(
-    three: Three, monkeypatch: pytest.MonkeyPatch
+    three: Three, monkeypatch: pytest.MonkeyPatch, status: int, part: str
 ) -> None:
     monkeypatch.setattr(limits, "ANSWERS_OPEN_MAX", 0)
     for me in (ONE, TWO, THREE):
-        three.answer(me, 1, b"%d" % me)
+        three.answer(me, 1, b"%d" % me, status if me == THREE else 200)
     await until(lambda: causes(three) == ["differs"] * 3)
-    assert [ruling.differing for view in three.views.values() if (ruling := view.rulings.of(1))] == ["the body"] * 3
+    assert [ruling.differing for view in three.views.values() if (ruling := view.rulings.of(1))] == [part] * 3
 
 
 async def test_when_all_answers_differ_all_that_follows_is_set_aside_until_an_operator_resumes(

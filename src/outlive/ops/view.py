@@ -73,7 +73,7 @@ DEPLOY_HINT = (
     "if those are the changes that you meant, nothing is to be done; if a deploy has lost something, go back before"
     " more is written: docs/operations.md, A deploy"
 )
-UNCLEAR_DRILLS = "drills at %s can't tell whether %s has parted: %s - compare the data of the copies yourself"
+UNCLEAR_DRILLS = "the last drills at %s could not tell whether %s has parted: %s - compare their data yourself"
 MIGRATED_HINT = "nothing is to be done if this version migrates it as follows"
 PARTED_HINT = (
     "look for a read that changes something, a clock, chance, or an export whose order varies, and mend it by a deploy,"

@@ -274,7 +274,7 @@ class Checkpoints:
         return snapshot
 
     async def _refuse_unused_directory(self, index: Index) -> None:
-        """A service that keeps its state elsewhere would lose it all. One that had files before may delete them."""
+        """A service that keeps its state elsewhere would lose it all. After a first snapshot, empty is believed."""
         is_first = index > 0 and not any(snapshot.index for snapshot in self._store.held)
         if is_first and self.uses_state_dir is not None and not await asyncio.to_thread(self.uses_state_dir):
             hint = "keep its state there, or leave out --state directory; if empty is right, have it keep any file"

@@ -8,8 +8,9 @@ snapshots leave out.
     the states are equal, but a read or a write is misanswered     failed
     the states are equal                                           passed
     a restore changes either of the two states                     failed
-    two replays differ                                             parted
+    two replays differ, though the same commands failed            parted
     a `contract` service has an excuse                             unclear
+    two replays differ                                             parted
     a write is misanswered, or a read before the replay            failed
     anything else                                                  parted
 
@@ -118,10 +119,12 @@ class _Drill(NamedTuple):
         if lost := lost or stand_in.between(replay.state, (await stand_in.carry_on(replay.state)).state):
             return not_taken_back(lost)
         await asyncio.sleep(limits.CLOCK_STEP_SECONDS)
-        if by_chance := stand_in.between(replay.state, (await self._replay_without(replay.left_out)).state):
+        second, excuse = await self._replay_without(replay.left_out), self._why_not_comparable(replay, of_living)
+        failed_alike = not (_worse(second.outcomes, replay.outcomes) or _worse(replay.outcomes, second.outcomes))
+        if (by_chance := stand_in.between(replay.state, second.state)) and (failed_alike or not excuse):
             return DrillReport("parted", difference=by_chance)
-        if why := self._why_not_comparable(replay, of_living):
-            return DrillReport("unclear", f"it found a difference in {difference}, but {why}")
+        if excuse:
+            return DrillReport("unclear", f"it found a difference in {difference}, but {excuse}")
         if wrong := misread or await self._wrong_write(replay, stand_in.misexecuted):
             report = self._failed(wrong, replay)  # a living copy gave that answer, so the stand-in lacks state
             return msgspec.structs.replace(report, why=f"{report.why}; the states differ too, in {difference}")

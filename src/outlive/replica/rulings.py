@@ -583,8 +583,8 @@ def _differing(reports: Collection[Report]) -> str:
     names = dict.fromkeys(name for parts in told for name in parts)
     differing = [name for name in names if len({parts.get(name) for parts in told}) > 1]
     if not differing:  # copies that were far ahead have kept only the digests
-        one, other, *_ = sorted({report.answer for report in reports} - {NEVER})
-        return differing_part(one, other, names)
+        one, *_, other = sorted({report.answer for report in reports} - {NEVER})
+        differing = ["status" if (part := differing_part(one, other, names)).startswith("status") else part]
     return "status" if "status" in differing else listed(differing)  # the rest follows, and may be of our own 502
 
 
