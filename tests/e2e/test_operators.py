@@ -149,7 +149,7 @@ def stop_with_emptied_files(clusters: Clusters) -> Cluster:
     assert post(cluster, "one") == 201
     cluster.settled()
     for file in cluster.data_dir.glob("r*/app/*"):
-        file.unlink()
+        file.write_text("[]")  # of a directory without files, no first snapshot would be taken
     assert cluster.stop() == 0
     return cluster
 
