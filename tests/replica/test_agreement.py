@@ -436,14 +436,6 @@ def test_the_last_answer_of_an_idle_cluster_is_kept_when_other_fields_are_ignore
     assert one.agreement._ledger.last == 1
 
 
-def test_a_copy_knows_of_its_answers_that_a_snapshot_would_pass_over_unagreed(crowd: Crowd) -> None:
-    one, *_ = three(crowd, 2)
-    crowd.execute()
-    assert not one.agreement.has_unagreed_until(9)
-    one.give(answer(3))
-    assert [one.agreement.has_unagreed_until(index) for index in (2, 3, 9)] == [False, True, True]
-
-
 def answers_to(request_id: bytes, count: int) -> list[bytes]:
     return [to_request(request_id, answer(index)) for index in range(1, 1 + count)]
 

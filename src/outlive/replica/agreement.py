@@ -193,7 +193,7 @@ class Agreement:
             self._ledger.cut(index - 1)  # what followed is answered anew
         kept = self._ledger.get(index)
         if index > self._ledger.last or (index > self.agreed and kept == UNKNOWN and digest != UNKNOWN):
-            self._ledger.put(index, digest)
+            self._ledger.put(index, digest)  # a new write takes this branch, unless the peers were quicker
             if self.in_contract_state:
                 self._ledger.keep(self.agreed)
             self._flush_soon(more=more)
@@ -243,10 +243,6 @@ class Agreement:
         if self.excuses.last < index <= self.agreed and self.has_answer(index):
             what = f"most replicas have set command {index} aside, though a majority had answered it"
             raise outvoted(self._ledger.outvoted, what)
-
-    def has_unagreed_until(self, index: Index) -> bool:
-        """Say whether this copy gave answers up to there that a start from a peer's snapshot would never compare."""
-        return self.agreed < min(index, self._ledger.last)
 
     def is_agreed_failure(self, index: Index) -> bool:
         """Say whether a majority has refused a command, or failed at it."""

@@ -5,7 +5,7 @@ got: `last`. It goes on from there, unless one of these holds. Then it is starte
 
     its last rebuild was broken off                                    `_position`, by the mark HALF_BUILT
     `last` is before the snapshot                                      `_position`
-    it gave an answer before the snapshot that was never agreed        `_position`
+    this replica does not know the agreed answers up to the snapshot   `_position`
     `last` is past the end of the log                                  `_mark_if_ahead`, which sets the mark
     it may differ since a command up to `last`                         `_is_wrong`, by the mark (`wrong_mark`)
     `last` is set aside, or has to be answered anew                    `_is_wrong`
@@ -143,7 +143,8 @@ class Starter:
         self.began_with = 0 if snapshot is None else snapshot.index
         if self._mode == "contract" and self._majority.wrong.at != HALF_BUILT:
             last = await self.told_index()
-            if last >= self.began_with and not self._majority.agreement.has_unagreed_until(self.began_with):
+            # Nothing is compared before a peer's snapshot. The service may have stored there what most copies failed.
+            if self.began_with <= min(last, self._majority.agreement.agreed):
                 return await self._go_on(last, snapshot)
             if 0 < last < self.began_with:
                 log.warning(BEHIND_SNAPSHOT, last_index=last, snapshot=self.began_with, hint=BEHIND_HINT)
