@@ -163,7 +163,7 @@ async def test_a_restore_that_fails_does_not_use_up_the_early_start(copy: Copy) 
     copy.deliver(*range(LAST + 1, 32))
     await copy.has_snapshot(30)
     await copy.ready(31)
-    copy.keeper.refuse_put = 1
+    copy.keeper.refuse_put = 2
     await outvote(copy, trouble=OUTVOTED._replace(at=31))
     assert copy.keeper.bodies() == bodies(21, 31)
 

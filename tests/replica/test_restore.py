@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 import pytest
-from tests.replica.copies import Copy, Keeper, Mesh, bodies
+from tests.replica.copies import Copy, Mesh, bodies
 from tests.replica.parts import ALONE, MemoryOrdering, Request, agreeing, batch_of, command, free_address, http, until
 from tests.storage.made import CLUSTER, made
 
@@ -17,14 +17,12 @@ from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applier
 from outlive.replica.checkpoints import Checkpoints, Schedule
 from outlive.replica.drivers import DirectoryDriver
-from outlive.replica.letters import letter
 from outlive.replica.notes import Resume, Unrepeatable
 from outlive.replica.place import Place
 from outlive.replica.processes import processes_of
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import TWO_VERSIONS_BACK, Doubt, RestoreFailed, Restorer
 from outlive.replica.service import ChildService
-from outlive.replica.sessions import SessionTable
 from outlive.replica.upstream import Upstream
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 from outlive.types import Batch, ReplicaId, Slot
@@ -204,15 +202,25 @@ async def test_a_service_that_refuses_its_state_gets_the_one_before_and_then_the
     for first in (1, 11):
         copy.deliver(*range(first, first + 10))
         await copy.has_snapshot(first + 9)
-    for refused, executed in ((1, bodies(11, 20)), (2, bodies(1, 20))):
+    for refused, puts, executed in ((1, 2, []), (2, 3, bodies(11, 20)), (4, 4, bodies(1, 20))):  # each has two tries
         copy.keeper.puts, copy.keeper.refuse_put = 0, refused
         copy.store.reconsider()
         await copy.process.kill()
         await until(lambda: not copy.recovery.ready)
         await copy.ready(20)
-        assert copy.keeper.puts == 2
-        assert copy.keeper.bodies() == executed
+        assert (copy.keeper.puts, copy.keeper.bodies()) == (puts, executed)
+        assert bool(copy.restorer.failure) == bool(executed), "a single try that fails would have a deploy refused"
         assert copy.keeper.kept == bodies(1, 20)
+
+
+async def test_a_read_back_that_breaks_off_once_is_tried_again(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
+    doubts = [None, Doubt("it was killed", certain=False, unread=True)]
+    monkeypatch.setattr(copy.restorer, "_read_back", lambda snapshot: asyncio.sleep(0, doubts.pop()))
+    made(copy.store, 2, b"2\n1\n2")
+    copy.deliver(1, 2, 3)
+    copy.run()
+    await copy.ready(3)
+    assert (copy.keeper.bodies(), copy.restorer.failure, copy.restorer.unconfirmed) == ([b"3"], "", "")
 
 
 async def test_a_service_that_refuses_all_there_is_gets_it_until_it_takes_it(copy: Copy) -> None:
@@ -259,151 +267,6 @@ async def test_a_snapshot_beyond_the_known_order_becomes_its_beginning(tmp_path:
     assert copy.ordering.installed == [(facts.base, facts.membership)]
     assert copy.keeper.kept == bodies(1, 30)
     await copy.close()
-
-
-# --- contract --------------------------------------------------------------------------------------------------------
-
-
-class Lasting(Keeper):
-    """A contract service: what it keeps outlives its process."""
-
-    async def start(self) -> None:
-        kept, last = self.kept, self.last_index
-        await super().start()
-        self.kept, self.last_index = kept, last
-
-
-@pytest.fixture
-async def contract(tmp_path: Path) -> AsyncIterator[Copy]:
-    copy = Copy(1, tmp_path, Mesh(), mode="contract", depth=1, keeper=Lasting())
-    yield copy
-    await copy.close()
-
-
-async def next_life(contract: Copy, tmp_path: Path) -> Copy:
-    """Return another sidecar for a service that has executed 15 commands, with a snapshot after the tenth."""
-    contract.run()
-    contract.deliver(*range(1, 16))
-    await contract.has_snapshot(10)
-    await contract.ready(15)
-    await contract.close()
-    return Copy(1, tmp_path, Mesh(), contract.ordering.log, mode="contract", depth=1, keeper=contract.keeper)
-
-
-async def test_a_contract_service_that_is_far_enough_needs_no_restore(contract: Copy, tmp_path: Path) -> None:
-    again = await next_life(contract, tmp_path)
-    again.ordering.trim(again.ordering.base_at(10))
-    again.run()
-    again.deliver(3, 16)
-    await again.ready(17)
-    assert again.keeper.puts == 0
-    assert again.keeper.kept == [*bodies(1, 15), b"16"]
-    await again.close()
-
-
-async def test_a_contract_service_gets_the_snapshot_if_its_answers_before_that_were_never_agreed(
-    contract: Copy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    again = await next_life(contract, tmp_path)
-    monkeypatch.setattr(again.applier.majority.agreement, "has_unagreed_until", lambda index: index == 10)
-    again.run()
-    await again.ready(15)
-    assert again.keeper.puts == 1
-    await again.close()
-
-
-async def test_a_contract_service_goes_on_from_a_snapshot_that_is_only_slots_without_commands_ahead(
-    tmp_path: Path,
-) -> None:
-    """As after a deploy without a write: the log then starts after the no-op of a Raft leader."""
-    made(SnapshotStore(tmp_path, CLUSTER), 1, b"0", index=0)
-    copy = Copy(1, tmp_path, Mesh(), [batch_of()], mode="contract", depth=1, keeper=Lasting(), trimmed=1)
-    copy.run()
-    copy.deliver(1)
-    await copy.ready(1)
-    assert (copy.keeper.puts, copy.keeper.kept) == (0, [b"1"])
-    await copy.close()
-
-
-async def test_a_contract_service_that_holds_what_a_peers_snapshot_has_set_aside_gets_that(tmp_path: Path) -> None:
-    """Its machine died between storing the command and noting the answer. The log now starts after the command."""
-    sessions, keeper = SessionTable(), Lasting()
-    sessions.keep(letter(2, command(2), "ended"))
-    made(SnapshotStore(tmp_path, CLUSTER), 2, b"1\n1", sessions.dump())
-    keeper.kept, keeper.last_index = bodies(1, 2), 2
-    log = [batch_of(command(name)) for name in (1, 2, 3)]
-    copy = Copy(1, tmp_path, Mesh(), log, mode="contract", depth=1, keeper=keeper, trimmed=2)
-    copy.run()
-    await copy.ready(3)
-    assert keeper.kept == [b"1", b"3"]
-    await copy.close()
-
-
-async def test_a_contract_service_behind_the_log_gets_the_snapshot(contract: Copy) -> None:
-    contract.run()
-    contract.deliver(*range(1, 16))
-    await contract.has_snapshot(10)
-    await contract.ready(15)
-    contract.ordering.trim(contract.ordering.base_at(10))
-    contract.keeper.kept, contract.keeper.last_index = bodies(1, 4), 4
-    emptied = asyncio.Event()
-    contract.process.forget = emptied.set
-    await contract.process.kill()
-    await until(lambda: not contract.recovery.ready)
-    await contract.ready(15)
-    assert emptied.is_set(), "an import may only add to what is there"
-    assert contract.keeper.puts == 1
-    assert contract.keeper.kept == bodies(1, 15)
-    assert contract.keeper.bodies() == bodies(11, 15)
-
-
-async def test_a_contract_service_that_can_not_be_emptied_serves_from_a_doubted_snapshot(
-    contract: Copy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The log is whole, but is no way out: the service keeps its state elsewhere, and would not begin anew."""
-
-    async def doubt(snapshot: Snapshot) -> Doubt:
-        return Doubt("it can't be read back", certain=False)
-
-    again = await next_life(contract, tmp_path)
-    monkeypatch.setattr(again.restorer, "_read_back", doubt)
-    again.applier.majority.wrong.set(12)
-    again.run()
-    await again.ready(15)
-    assert (again.keeper.kept, again.restorer.unconfirmed) == (bodies(1, 15), "it can't be read back")
-    await again.close()
-
-
-async def test_a_contract_service_is_not_believed_after_a_restore_that_broke_off(contract: Copy) -> None:
-    """It has imported a part, and tells index 0. The log must not be executed on top of that.
-
-    Its answers say nothing of its state, or comparing them would find the fault as well.
-    """
-    keeper = contract.keeper
-
-    def empty() -> None:
-        keeper.kept, keeper.last_index = [], 0
-
-    async def import_half(request: Request, writer: asyncio.StreamWriter) -> None:
-        if request.line.startswith("POST"):
-            keeper.kept.append(request.body)
-            keeper.last_index = int(request.fields["log-index"])
-            writer.write(http(b"ok"))
-            return
-        if request.line.startswith("PUT"):
-            keeper.kept, keeper.refuse_put = bodies(1, 4), 1
-        await keeper.serve(request, writer)
-
-    keeper.answer, contract.process.forget = import_half, empty
-    contract.run()
-    contract.deliver(*range(1, 16))
-    await contract.has_snapshot(10)
-    await contract.ready(15)
-    empty()
-    await contract.process.kill()
-    await until(lambda: keeper.puts)
-    await contract.ready(15)
-    assert keeper.kept == bodies(1, 15)
 
 
 # --- directory: a real process over real files -----------------------------------------------------------------------

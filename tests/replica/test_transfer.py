@@ -226,7 +226,7 @@ async def test_a_copy_whose_service_refuses_its_snapshot_is_left_to_the_log(
     late.applier.holds = 0
     await late.ready(60)
     assert late.keeper.bodies() == bodies(1, 60)
-    assert late.keeper.puts == 1
+    assert late.keeper.puts == 2
 
 
 async def test_peers_hear_of_a_snapshot_that_is_proven(cluster: Cluster) -> None:

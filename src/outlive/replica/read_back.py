@@ -61,7 +61,7 @@ class ReadBack(NamedTuple):
             same = await asyncio.to_thread(_has_same_bytes, self.driver, snapshot)
             report = DrillReport("passed") if same else await _compare(self.driver, self.stage, snapshot)
         except (OutliveError, OSError) as error:
-            return Doubt(f"its state can't be read back: {error}", certain=False)
+            return Doubt(f"its state can't be read back: {error}", certain=False, unread=True)
         if report.result == "parted":
             return Doubt(report.why, certain=True, by_chance=True)
         known = self.misread.against(snapshot.manifest.version)

@@ -9,7 +9,7 @@ it is gone then, though no drill may have tried the snapshot.
 There are five ways to an earlier start. Each has the store doubt the snapshot, so that `newest` passes it over:
 
     when                                                   where       is it a `failure`?
-    the driver can't put it into the service               `restore`   yes
+    the driver can't put it in, at two starts in a row     `restore`   yes
     the copy did not get ready in RESTORES_MAX starts      `restore`   no: the cause may lie elsewhere
     the service keeps ending after one command             `inquest`   the same
     the service does not show the snapshot's state         `confirm`   see the table there
@@ -73,6 +73,8 @@ class Doubt(NamedTuple):
     """The version that took the snapshot is known to leave state out."""
     by_chance: bool = False
     """This version migrates it to something else at each start."""
+    unread: bool = False
+    """The check broke off, as it does if somebody kills the service."""
 
 
 class _Detour(NamedTuple):
@@ -147,6 +149,8 @@ class Restorer:
         """Snapshots that this version migrates by chance. They get no second check, which might pass by luck."""
         self._restores: Counter[bytes] = Counter()
         """How often each snapshot was put into a service since `reset_counts`."""
+        self._broken_off: set[bytes] = set()
+        """Snapshots whose restore or read-back has broken off, since a service last took one."""
 
     @property
     def failure(self) -> str:
@@ -252,6 +256,7 @@ class Restorer:
         try:
             await self._using(snapshot, self._driver.restore, snapshot.service_size, snapshot.service())
         except RestoreFailed as error:
+            self._excuse_once(snapshot, str(error))
             self._give_up(snapshot, str(error))
             raise
         self._restored = snapshot
@@ -263,6 +268,7 @@ class Restorer:
 
         the first line that fits                                   what follows
         there is no doubt                                          it serves
+        the check broke off, for the first time                    the same snapshot is tried again
         the doubt is not certain, and there is no earlier start    it serves, `unconfirmed`
         another version took it, and is known to leave state out   PassedOver
         another version took it, and an own one is before it       PassedOver, `rolled_back`
@@ -272,6 +278,8 @@ class Restorer:
         doubt = await self._doubt_about(snapshot)
         if doubt is not None:
             _refuse_if_put_aside(snapshot)
+            if doubt.unread:
+                self._excuse_once(snapshot, doubt.why)
             if doubt.certain or self._can_start_before(snapshot, lacking=doubt.lacking):
                 self._refuse(snapshot, doubt)
         skips_a_version = taken_by != self.version and self._failed_versions - {self.version, taken_by}
@@ -279,8 +287,18 @@ class Restorer:
         if self.unconfirmed:
             log.warning(UNCONFIRMED, index=snapshot.index, why=self.unconfirmed, hint=UNCONFIRMED_HINT)
         self._all_failed = False
+        self._broken_off.clear()
         if snapshot.slot >= self._failed_at:
             self._failure = ""
+
+    def _excuse_once(self, snapshot: Snapshot, why: str) -> None:
+        """Raise RestoreFailed, and hold nothing against the snapshot, if this is its first start that breaks off.
+
+        A kill of the service would cost a replay from an earlier start, and have the next deploy refused.
+        """
+        if snapshot.hash not in self._broken_off and snapshot.path.exists():
+            self._broken_off.add(snapshot.hash)
+            raise RestoreFailed(f"{why}; snapshot {snapshot.index} is tried once more")
 
     async def _doubt_about(self, snapshot: Snapshot) -> Doubt | None:
         if self._read_back is None:
