@@ -67,6 +67,11 @@ class Noted:
         assert refusal.code == "not_deterministic"
         return refusal
 
+    def drop_command(self, hint: str) -> tuple[str | Path, ...]:
+        """Return the command line that drops the letter which a refusal names."""
+        (index,) = re.findall(r"deadletter drop (\d+)", hint)
+        return sys.executable, "-m", "outlive", "deadletter", "drop", index, "--data-dir", self.cluster.data_dir
+
     def texts(self) -> list[list[str]]:
         """Return what each copy holds."""
         self.cluster.settled()
@@ -149,12 +154,19 @@ def test_copies_of_a_service_that_forgets_begin_with_the_log(clusters: Clusters)
 
 def test_chance_that_no_answer_shows_is_found_in_the_state_and_no_write_follows(clusters: Clusters) -> None:
     noted = Noted(clusters, "--ids")
-    assert b"/id (random ids)" in noted.until_refused().body
+    refusal = noted.until_refused().body
+    assert b"/id (random ids)" in refusal
     found = statuses(noted.cluster)
     (one, *_) = drilled(found, "parted")
     assert "/id; the likely cause: random ids" in one["snapshots"]["drill"]["why"]
     assert one["log_kept"]
     assert {one["log_begins"] for one in found} == {0}
+    subprocess.run(noted.drop_command(json.loads(refusal)["hint"]), check=True, timeout=30)
+    eventually(lambda: not any(one["log_kept"] for one in statuses(noted.cluster)), 20, "the parting is forgotten")
+    noted.cluster.wait_ready()
+    noted.until_refused()
+    stop = (sys.executable, "-m", "outlive", "stop", "--data-dir", noted.cluster.data_dir)
+    assert b"no last snapshot is taken" in subprocess.run(stop, capture_output=True, check=True, timeout=60).stderr
 
 
 def test_a_copy_that_a_drill_finds_changed_answers_no_reads_though_it_is_the_oldest(clusters: Clusters) -> None:
@@ -185,8 +197,7 @@ def test_a_contract_copy_that_has_lost_a_write_is_found_and_gets_it_back(cluster
             files.execute("UPDATE notes SET text = ? WHERE rowid = 1", (f"lost at r{number}",))
     refusal = json.loads(noted.until_refused().body)
     assert re.search("their state at .*/text", refusal["title"])
-    (index,) = re.findall(r"deadletter drop (\d+)", refusal["hint"])
-    drop = (sys.executable, "-m", "outlive", "deadletter", "drop", index, "--data-dir", noted.cluster.data_dir)
+    drop = noted.drop_command(refusal["hint"])
     refused = subprocess.run(drop, capture_output=True, check=False, timeout=30)
     assert b"may lack state" in refused.stderr  # a drill can't tell this from an export that forgets
     subprocess.run((*drop, "--force"), check=True, timeout=30)

@@ -52,6 +52,7 @@ from outlive.strict_toml import Sourced
 
 RUN_START_SECONDS_MAX = 330.0
 """How long `stop` waits for a run that is starting: a little more than its cross-check may take."""
+NO_LAST_SNAPSHOT = "writes are refused, so no last snapshot is taken - before a deploy, run again and drop the letter"
 
 Consensus = Annotated[
     Literal["paxos", "raft"] | None, setting("consensus", "Consensus protocol.", "Cluster", "--consensus")
@@ -306,9 +307,12 @@ def stop(
     directory = run_directory(data_dir)
     _wait_while_starting(directory)
     info = directory.living()
-    if not force and view.snapshots_may_lack_state(ask(info, "/status")["replicas"]):
+    rows = [] if force else ask(info, "/status")["replicas"]
+    if view.snapshots_may_lack_state(rows):
         what = f"the copies may hold state that no snapshot has - {directory.path}"
         raise Misuse(what, f"a stop would lose it: read {LACKS_STATE_PAGE}, then add --force")
+    if any(row.get("blocking_letter") and row.get("snapshots") for row in rows):
+        print(f"warning: {NO_LAST_SNAPSHOT}", file=sys.stderr)
     ask(info, "/stop", "POST")
     deadline = time.monotonic() + limits.DRAIN_SECONDS_MAX + 5
     while directory.is_held():

@@ -81,7 +81,7 @@ class DrillStatistics(NamedTuple):
     """What operators want to know of the last drill here."""
 
     result: str
-    """passed, failed or parted; none before the first; off if it could not be held."""
+    """passed, failed or parted; none before the first, and once a parting is dropped; off if it could not be held."""
     why: str
     restored: Index
     """The snapshot that the stand-in began with,"""
@@ -93,6 +93,9 @@ class DrillStatistics(NamedTuple):
     """Another drill is running here."""
     unclear: dict[str, str] = {}  # noqa: RUF012 - nobody changes it
     """By peer, the difference that the last drills with it have found, and could not judge."""
+
+
+_NO_DRILL = DrillStatistics("none", "", 0, 0)
 
 
 class Drill:
@@ -113,7 +116,7 @@ class Drill:
         """Fails a report that has passed, if a restore of this version is known to lose state (`ReadBack`)."""
         self._server_errors = server_errors
         """Returns which commands have failed at most copies. A snapshot forgets that soon, if answers are large."""
-        self._statistics = DrillStatistics("none", "", 0, 0)
+        self._statistics = _NO_DRILL
         self._store = store
         self._transfer = transfer
         self._ordering = ordering
@@ -152,6 +155,11 @@ class Drill:
         """Count a checkpoint of this replica, and offer it to a peer's drill before it is replaced."""
         self._taken.append(snapshot.slot)
         self._transfer.announce()
+
+    def on_retrial(self, last: Index) -> None:
+        """Forget a parting up to `last`: an operator has had all copies rebuilt. It would have a deploy refused."""
+        if self._statistics.result == "parted" and self._statistics.compared <= last:
+            self._statistics = _NO_DRILL
 
     async def run(self) -> None:
         """Look for ever; ends by being cancelled."""

@@ -17,7 +17,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Rulings       a command set aside                  Majority, which tells Recovery
     Rulings       time to ask about a suspect again    Applier, which stands before it
     Rulings       snapshots that are not the same      Copy, which bans them
-    Rulings       answers to be given anew             Majority, which tells Recovery and Copy
+    Rulings       answers to be given anew             Majority, which tells Recovery, and Copy for Drill
     Rulings       answers that bind no more            Agreement
     Rulings       a command undone before the log      Recovery, which waits for a later snapshot
     Recheck       one more start that it needs         Recovery, by `Majority.on_rebuild`
@@ -255,6 +255,8 @@ class Copy:
         From `first` on even a proven one does: copies that start before it may come to something else.
         """
         self._drop_snapshots(store, min(first, store.proven_index + 1), last)
+        if self.drill is not None:
+            self.drill.on_retrial(last)
 
     def _keep_single_use(self) -> None:
         """Remember how the service treats connections: the next start would learn it by another rebuild."""
