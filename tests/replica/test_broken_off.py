@@ -191,7 +191,7 @@ async def test_a_write_that_outlasts_the_servers_timeout_is_the_same_in_a_replay
     await copy.ready(3)
     assert (copy.tiny.bodies(), copy.process.restarts) == (kept, times)
     await copy.process.kill()
-    await until(lambda: copy.process.restarts > times and copy.recovery.ready)
+    await until(lambda: len(copy.process.lives) > times + 1 and copy.recovery.ready)
     assert copy.tiny.bodies() == kept
     await copy.close()
 
@@ -206,6 +206,6 @@ async def test_a_timeout_in_a_replay_does_not_pass_for_an_agreed_hang_up(monkeyp
     monkeypatch.setattr(calls, "SERVER_TIMEOUT_SECONDS_MIN", 0.05)
     copy.tiny.answer = alone.misbehave_at(copy, b"2", hang_up_late(), times=9)
     await copy.process.kill()
-    await until(lambda: copy.process.restarts and copy.recovery.ready)
+    await until(lambda: len(copy.process.lives) > 1 and copy.recovery.ready)  # it is still ready just after the kill
     assert (copy.tiny.bodies(), copy.majority.first_left_out, copy.process.restarts) == ([b"1"], 2, 3)
     await copy.close()
