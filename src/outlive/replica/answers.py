@@ -60,6 +60,7 @@ _NO_REQUEST = bytes(2)
 _LISTED_CHARACTERS_MAX = 200
 _NO_FIELDS = bytes(2 + _FIELDS_BYTES)
 """Tells nothing of the request either."""
+_STATUS, _REQUEST, _FIELDS, _BODY = slice(0, 2), slice(2, 4), slice(4, 8), slice(8, DIGEST_BYTES)
 _LOCATION, _ANY_LOCATION = slice(4, 6), bytes(2)
 FORMAT = b"v6: "
 """Starts each `AnswerDigest.kind`. Raise it whenever fields are hashed another way."""
@@ -74,6 +75,7 @@ Only the note that ends a retrial has an answer (see `retrials`)."""
 _BROKEN_OFF = _NO_REQUEST + b"it broke off"
 """In place of the hashes of fields and body."""
 _SERVER_ERROR = (500).to_bytes(2, "big")
+"""A digest starts with its status, so those of a 5xx sort after this."""
 
 SAID_503 = (503).to_bytes(2, "big").ljust(DIGEST_BYTES, b"\0")
 """The service answered 503, as most do while they load."""
@@ -172,7 +174,7 @@ class AnswerDigest:
 
 def to_request(request_id: bytes, digest: bytes) -> bytes:
     """Return the digest of an answer to the request with this id."""
-    return digest if digest >= _SERVER_ERROR else digest[:2] + request_id[:2] + digest[4:]
+    return digest if digest >= _SERVER_ERROR else digest[_STATUS] + request_id[:2] + digest[_FIELDS.start :]
 
 
 def differing_part(one: bytes, other: bytes, parts: Iterable[str]) -> str:
@@ -183,7 +185,7 @@ def differing_part(one: bytes, other: bytes, parts: Iterable[str]) -> str:
         return "Location" if _lead_apart(one, other) else "the body"
     fields = listed(name for name in parts if name not in ("status", "body"))
     field = f"a header field (among {fields})" if fields else "a header field"
-    differing = [name for name, at in ((field, slice(4, 8)), ("the body", slice(8, 16))) if one[at] != other[at]]
+    differing = [name for name, at in ((field, _FIELDS), ("the body", _BODY)) if one[at] != other[at]]
     return " and ".join(differing)
 
 
@@ -201,7 +203,7 @@ def without_fields(digests: bytes) -> bytes:
     """Return digests that say nothing of the fields: copies may for a while differ in which ones they leave out."""
     rest = bytearray(digests)
     for start in range(0, len(digests), DIGEST_BYTES):
-        rest[start + 2 : start + 8] = _NO_FIELDS
+        rest[start + _REQUEST.start : start + _FIELDS.stop] = _NO_FIELDS
     return bytes(rest)
 
 
@@ -228,7 +230,7 @@ def _lead_apart(one: bytes, other: bytes) -> bool:
 
 def status_of(digest: bytes) -> int:
     """Return the status of an answer; 0 if it is UNKNOWN."""
-    return int.from_bytes(digest[:_STATUS_BYTES], "big")
+    return int.from_bytes(digest[_STATUS], "big")
 
 
 def is_lasting_refusal(status: int) -> bool:
@@ -263,7 +265,7 @@ def is_undone(agreed: bytes, ours: bytes, parts: Iterable[str]) -> bool:
     A form is answered with a redirect either way, to the login page if it was refused. `parts` name what `ours` has.
     """
     if 300 <= status_of(agreed) == client_status(ours) < 400:
-        may_be_a_cookie = agreed[8:] == ours[8:] and "set-cookie" in map(str.lower, parts)
+        may_be_a_cookie = agreed[_BODY] == ours[_BODY] and "set-cookie" in map(str.lower, parts)
         return _lead_apart(agreed, ours) or not may_be_a_cookie
     return status_of(agreed) < 400 and client_status(ours) != status_of(agreed)
 
@@ -306,7 +308,7 @@ def _excused(digest: bytes, *, lost: bool) -> bytes:
     if broke_off(digest) and not lost:
         return digest  # or it would count in one form in a retrial, and in another in the replays after that
     if is_failure(digest) or digest == NOT_EXECUTED or not lost:
-        return digest[:_STATUS_BYTES] + _ONLY_STATUS
+        return digest[_STATUS] + _ONLY_STATUS
     return UNKNOWN
 
 
@@ -314,7 +316,7 @@ def of_other_requests(one: bytes, other: bytes) -> bool:
     """Say whether two runs of digests are of different logs. Some digests tell nothing of the request."""
     if one == other:
         return False  # as nearly always, and this is asked for each message
-    starts = range(2, min(len(one), len(other)), DIGEST_BYTES)
+    starts = range(_REQUEST.start, min(len(one), len(other)), DIGEST_BYTES)
     pairs = ((one[start : start + 2], other[start : start + 2]) for start in starts)
     return any(here != there and _NO_REQUEST not in (here, there) for here, there in pairs)
 
@@ -355,8 +357,8 @@ def _agree(one: bytes, other: bytes) -> bool:
     if one == other or UNKNOWN in (one, other):
         return True
     if _ONLY_STATUS in (one[_STATUS_BYTES:], other[_STATUS_BYTES:]):
-        return one[:_STATUS_BYTES] == other[:_STATUS_BYTES]
-    if one[:2] + one[8:] != other[:2] + other[8:] or _lead_apart(one, other):
+        return one[_STATUS] == other[_STATUS]
+    if one[_STATUS] != other[_STATUS] or one[_BODY] != other[_BODY] or _lead_apart(one, other):
         return False
     return _lacks_fields(one) or _lacks_fields(other)
 
@@ -441,7 +443,7 @@ class Ledger:
         last = after
         for index, request_id in enumerate(request_ids, after + 1):
             digest = self.get(index)
-            request = digest[2:4]
+            request = digest[_REQUEST]
             if request not in (_NO_REQUEST, request_id[:2]):
                 break
             if request != _NO_REQUEST or is_failure(digest):

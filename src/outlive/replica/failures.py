@@ -146,14 +146,14 @@ class Failures:
                 return self._hung_at_command("it dropped the connection, and gave no sign of life in answer")
             if ended or self._service.is_dying():  # it may have ended while it was asked
                 self.service_ended(saw_calls=True)
-                return failed.why
+                return f"the service has ended during a call: {failed.why}"
             if self._applier.in_flight > 1 or failed.fate is Fate.LOST:
                 self._suspect_lost(failed.why)
                 return failed.why
-            if failed.fate is Fate.RESET and self._could_pass_as_failure():  # one that has succeeded shows nothing
+            if failed.fate is Fate.RESET and self._needs_second_try():
                 self._note_reset()
             is_cut_off = failed.fate is Fate.CUT_OFF or (failed.fate is Fate.RESET and not self._resets_itself)
-            if is_cut_off and self._could_pass_as_failure():
+            if is_cut_off and self._needs_second_try():
                 self._suspect_cut_off()
                 return failed.why
             # The service got just this call, and lives. So that is its answer.
@@ -193,8 +193,8 @@ class Failures:
         self._resets_itself |= self._applier.current_index in self._dropped_at
         self._dropped_at.append(self._applier.current_index)
 
-    def _could_pass_as_failure(self) -> bool:
-        """Say whether a 502 for the present command could be agreed, or match what is."""
+    def _needs_second_try(self) -> bool:
+        """Say whether a false 502 for the present command might go unnoticed. It can't if a success is agreed."""
         agreement, index = self._majority.agreement, self._applier.current_index
         return index > agreement.agreed or agreement.has_server_error(index)
 

@@ -202,13 +202,13 @@ class Recovery:
     async def _replay_and_serve(self, began_at: float) -> None:
         """Return once the service has to be rebuilt. One task watches for each reason; the first row that holds counts.
 
-        it is over when   a command at the service      an inquest   a `contract` service's index
-        `differing`       is sent again                 no           counts only before the difference
-        `overtaken`       is sent again, if not held    no           counts
-        `failing`         see `Failures.judge_calls`    see there    is distrusted if it lives, and got the call
-        `hanging`         is sent again                 no           is distrusted
-        `serving`         there is none                 goes on      such a service gets no dummy
-        `dying`           is a suspect, unless agreed   may begin    counts
+        the task      ends when                              a command at the service     a `contract` service's index
+        `differing`   the copy holds what most do not        is sent again                counts up to the difference
+        `overtaken`   a snapshot leads further               is sent again, if not held   counts
+        `failing`     a call fails: `Failures.judge_calls`   see there                    is distrusted if it lives
+        `hanging`     it gives no signs of life              is sent again                is distrusted
+        `serving`     an `inquest` has sent a test request   -                            -
+        `dying`       the process ends                       is a suspect, unless agreed  counts
 
         `failing` acts in its own task, so what it has done stands even if an earlier row holds too.
         `Failures._distrust_index` has the two exceptions to that distrust. The other tasks end only by raising.
