@@ -13,9 +13,11 @@ from tests.storage.made import CLUSTER, made
 
 from outlive import limits
 from outlive.replica.letters import letter
+from outlive.replica.peers import CODEC, Answers
 from outlive.replica.restore import Doubt
 from outlive.replica.sessions import SessionTable
 from outlive.storage.snapshots import Snapshot, SnapshotStore
+from outlive.types import ReplicaId
 
 
 @pytest.fixture(autouse=True)
@@ -77,7 +79,7 @@ async def test_a_contract_service_goes_on_from_a_snapshot_that_is_only_slots_wit
     await copy.close()
 
 
-@pytest.mark.parametrize("at_peers", ["set aside", "failed"])
+@pytest.mark.parametrize("at_peers", ["set aside", "failed", "forgotten"])
 async def test_a_contract_service_that_holds_what_a_peers_snapshot_lacks_gets_it(tmp_path: Path, at_peers: str) -> None:
     """Its machine died between storing the command and noting the answer. The log now starts after the command."""
     sessions, keeper = SessionTable(), Lasting()
@@ -89,6 +91,12 @@ async def test_a_contract_service_that_holds_what_a_peers_snapshot_lacks_gets_it
     copy = Copy(1, tmp_path, Mesh(), log, mode="contract", depth=1, keeper=keeper, trimmed=2)
     if at_peers == "set aside":
         copy.applier.majority.agreement._skip(2)  # as if the answers were heard, so that only the letter tells
+    if at_peers == "forgotten":  # the peers began with that snapshot themselves, and are heard first
+        agreement = copy.majority.agreement
+        await asyncio.sleep(2 * limits.SWEEP_SECONDS)  # nobody is asked sooner
+        for peer in map(ReplicaId, (2, 3)):
+            agreement.on_message(peer, CODEC.encode(Answers(3, b"", 2, 3, 0, agreement.kind)))
+        assert agreement.agreed == 2
     copy.run()
     await copy.ready(3)
     assert keeper.kept == [b"1", b"3"]

@@ -101,7 +101,7 @@ class Agreement:
         self.on_wrong_past: Callable[[Index], None] = lambda index: None
         """Is told of an answer that this copy gave and the majority did not, where no rebuild follows at once."""
         self.on_failed_elsewhere: Callable[[Index], None] = lambda index: None
-        """Is told of a command that has failed at peers, while this copy's answer is not known."""
+        """Is told of a command that has failed at peers, or may have, while this copy's answer is not known."""
         self.next_set_aside: Callable[[Index], Index] = lambda first: FOR_EVER
         """Returns the first command from there on that the log says not to execute."""
         self.in_contract_state = False
@@ -382,6 +382,8 @@ class Agreement:
         self._skip(oldest - 1)
         if self.executed >= first:
             self._found_wrong(WrongAnswer(first, ours, UNKNOWN))
+        else:
+            self.on_failed_elsewhere(first)  # a `contract` service that is just starting may hold it all the same
 
     def _tell(self, to: tuple[ReplicaId, ...], first: Index) -> Index:
         """Tell digests from `first` on, as many as a message holds; return the last."""

@@ -149,8 +149,8 @@ class Restorer:
         """Snapshots that this version migrates by chance. They get no second check, which might pass by luck."""
         self._restores: Counter[bytes] = Counter()
         """How often each snapshot was put into a service since `reset_counts`."""
-        self._broken_off: set[bytes] = set()
-        """Snapshots whose restore or read-back has broken off, since a service last took one."""
+        self._failed_once: set[bytes] = set()
+        """Snapshots whose restore or read-back has failed once, since a service last took one."""
 
     @property
     def failure(self) -> str:
@@ -287,17 +287,17 @@ class Restorer:
         if self.unconfirmed:
             log.warning(UNCONFIRMED, index=snapshot.index, why=self.unconfirmed, hint=UNCONFIRMED_HINT)
         self._all_failed = False
-        self._broken_off.clear()
+        self._failed_once.clear()
         if snapshot.slot >= self._failed_at:
             self._failure = ""
 
     def _excuse_once(self, snapshot: Snapshot, why: str) -> None:
-        """Raise RestoreFailed, and hold nothing against the snapshot, if this is its first start that breaks off.
+        """Raise RestoreFailed, and hold nothing against the snapshot, if this is its first try that fails.
 
         A kill of the service would cost a replay from an earlier start, and have the next deploy refused.
         """
-        if snapshot.hash not in self._broken_off and snapshot.path.exists():
-            self._broken_off.add(snapshot.hash)
+        if snapshot.hash not in self._failed_once and snapshot.path.exists():
+            self._failed_once.add(snapshot.hash)
             raise RestoreFailed(f"{why}; snapshot {snapshot.index} is tried once more")
 
     async def _doubt_about(self, snapshot: Snapshot) -> Doubt | None:
