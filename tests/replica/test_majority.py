@@ -329,12 +329,14 @@ async def test_a_wrong_answer_is_marked_though_the_copy_is_rebuilt_for_a_later_c
     late = three.views[THREE]
     late.agreement.in_contract_state, late.last_sent = True, lambda: 2
     three.answer(THREE, 1, b"other")
+    late.agreement.restart(0)
     late.rulings.tell(SetAside(2, has_retrial=True))
     await until(lambda: three.troubles[THREE])
+    three.answer(THREE, 1, b"other")
     for me in (ONE, TWO):
         three.answer(me, 1)
     await until(lambda: late.agreement.agreed >= 1)
-    assert late.wrong.at == 1
+    assert (late.wrong.at, late.agreement.may_leave) == (1, 0)
 
 
 async def test_answers_of_another_status_are_named_by_that_alone(tmp_path: Path) -> None:

@@ -220,11 +220,11 @@ class Agreement:
     def withhold(self, index: Index) -> None:
         """Take the next answer in place of `record`, and tell nobody. This copy counts as differing from there on."""
         self.executed = index
-        self.mark_as_differing()
+        self.mark_as_differing(index)
 
-    def mark_as_differing(self) -> None:
-        """Have this copy count as differing from `executed` on: it is to be rebuilt."""
-        self._differs_at = self._differs_at or self.executed
+    def mark_as_differing(self, index: Index) -> None:
+        """Let none of this copy's answers from `index` on leave, nor any still to come: `record` ignores those."""
+        self._differs_at = min(index, self.executed + 1, self._differs_at or index)
 
     def may_have_forgotten(self, index: Index) -> bool:
         """Say whether an earlier life of this copy may have answered a command, without anybody knowing what."""

@@ -538,17 +538,9 @@ class Majority:
         self._rebuild_if_sent(max(first, self.ahead.trimmed + 1), RETRIED)
 
     def _rebuild_if_sent(self, index: Index, why: str) -> None:
-        """Have this copy rebuilt, if it may have executed the command at `index`.
-
-        No answer after that command may leave, though the copy is marked as differing only from `executed` on.
-        """
+        """Have this copy rebuilt, if it may have executed the command at `index`."""
         if self.last_sent() >= index:
-            # Say that 7 is set aside and 9 executed. The copy counts as differing from 9 on, yet 8 does not leave:
-            # `Agreement._adopt` takes 7 as not executed before 8 can be agreed, and lowers `_differs_at` to 7.
-            # After an operator's drop, `may_answer` holds 8 back.
-            # If 7 is still at the service, 6 counts as differing though it is innocent: its answer only waits longer.
-            # If `executed` is 0 this does nothing, and need not: `record` refuses an answer to what is set aside.
-            self.agreement.mark_as_differing()
+            self.agreement.mark_as_differing(index)
             self.on_rebuild(Trouble(index, why))
 
 
