@@ -71,6 +71,15 @@ async def test_an_answer_may_say_what_that_refusal_says(service: TinyService, co
     assert [answer for _, answer in await Pipeline(connect(service, depth=4)).answered()] == [said] * 4
 
 
+async def test_what_http_server_makes_of_an_unread_body_is_nobodys_answer(
+    service: TinyService, connect: Connect
+) -> None:
+    refusal = b"HTTP/1.1 404 Not Found\r\nServer: BaseHTTP/0.6 Python/3.11.2\r\nContent-Length: 2\r\n\r\nno"
+    service.answer = raw(refusal + http(b"smuggled"))
+    answers = [answer for _, answer in await Pipeline(connect(service, depth=4)).answered()]
+    assert answers == [b"no", Fate.LOST, Fate.LOST, Fate.LOST]
+
+
 async def test_no_more_calls_are_on_a_connection_than_its_depth(service: TinyService, connect: Connect) -> None:
     held = Held()
     service.answer = held.keep

@@ -37,7 +37,8 @@ would begin the next call, and one that it sends with a 204 the next answer."""
 _GUNICORN = re.compile(rb"^server: gunicorn", re.IGNORECASE | re.MULTILINE)
 """Its older versions, 23 among them, send the body that a handler gives to a 204 or 304, and nothing announces it."""
 _UVICORN_REFUSAL = b"\r\n\r\nInvalid HTTP request received."
-"""How uvicorn's answer ends to a call that it can't parse. It sends that at once, even in the middle of another."""
+"""How uvicorn's answer ends to a call that it can't parse. It sends that at once, even in the middle of another.
+A body that ends like this can't be told from that, and costs a rebuild and the pipeline."""
 
 
 class Fate(enum.Enum):
@@ -251,15 +252,7 @@ class Connection(asyncio.Protocol):
                     with contextlib.suppress(OSError):
                         self._transport.write_eof()
                     return
-                # After a failure many a service closes without saying so (uvicorn): a call sent there would be lost.
-                # Others refuse without reading the body (http.server), and take it for the start of the next call.
-                spoiled = self._sent_last or outcome.status >= (400 if self._body_bytes else 500)
-                spoiled = spoiled or _may_send_more(outcome)
-                ending = (spoiled and len(self._calls) == 1) or not self._parser.keep_alive
-                if ending and self._transport is not None:
-                    self._transport.close()
-                self._used = True
-                self._calls.popleft()(outcome)
+                self._pass_on(outcome)
                 outcome = self._parser.feed(b"") if self._calls else None
             if self._parser.started:
                 self._acknowledge()
@@ -269,6 +262,27 @@ class Connection(asyncio.Protocol):
                 self._let_finish(failed)
             else:
                 self._fail(failed)
+
+    def _pass_on(self, outcome: Outcome) -> None:
+        """Give the first call its answer, and end the connection if the next answer there could not be trusted.
+
+        after this answer                     if it was the only call   if more are on their way
+        the service says that it closes       it is closed              the same, and they are LOST
+        the service `_may_send_more`          it is closed              the same, and they are LOST
+        a 5xx, or a 4xx to a body             it is closed              it stays, for their answers
+        `_sent_last` is set                   it is closed              it stays, for their answers
+        anything else                         it is kept                it is kept
+
+        After a 5xx uvicorn closes without saying so. Other servers refuse a body unread, and take it for the next call.
+        """
+        is_alone, is_loose = len(self._calls) == 1, _may_send_more(outcome)
+        self._used, self._sent_last = True, self._sent_last or is_loose
+        is_spoiled = self._sent_last or outcome.status >= (400 if self._body_bytes else 500)
+        if ((is_alone and is_spoiled) or not self._parser.keep_alive) and self._transport is not None:
+            self._transport.close()
+        self._calls.popleft()(outcome)
+        if is_loose and not is_alone:
+            self._fail(CallFailed(Fate.LOST, "this server may send more than its answer, so it gets no pipeline"))
 
     def _may_go_on(self, outcome: Outcome) -> bool:
         if not (self._lets_finish and len(self._calls) == 1):
