@@ -222,7 +222,9 @@ async def test_two_who_retry_one_letter_have_it_executed_once(desk: Desk) -> Non
     index = (await desk.submit(POISON)).index
     await until(lambda: desk.copy.recovery.ready)
     desk.mended = True
-    answers = await asyncio.gather(*(desk.ask(f"POST /deadletters/{index}/retry") for _ in range(2)))
+    with capture_logs() as logs:
+        answers = await asyncio.gather(*(desk.ask(f"POST /deadletters/{index}/retry") for _ in range(2)))
+    assert {one["letter"] for one in logs if one["event"] == "dead letter retried"} == {index}
     assert {status for status, _ in answers} <= {200, 409}
     assert desk.tiny.bodies() == [POISON.body]
 

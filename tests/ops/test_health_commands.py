@@ -41,6 +41,11 @@ def test_a_run_is_awaited_and_checked(outlive: Outlive, home: Path) -> None:
         clusters.stop()
 
 
+def test_who_waits_is_told_why_a_service_does_not_come_up() -> None:
+    row = {"name": "r2", "state": "starting", "why_not_up": "it has ended with exit code 1 - see why"}
+    assert health_commands._why_late(row) == "does not come up: it has ended with exit code 1"
+
+
 def test_the_doctor_says_why_a_replica_is_rebuilt() -> None:
     row = {"name": "r2", "state": "down", "why_rebuilt": "command 2 (POST /items): body"}
     assert health_commands._state_of(row).hint == row["why_rebuilt"]

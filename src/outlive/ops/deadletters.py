@@ -34,6 +34,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
+import structlog
 
 from outlive import limits
 from outlive.addresses import is_loopback
@@ -46,6 +47,8 @@ from outlive.replica.letters import LACKS_STATE_HINT, OMISSION_HINT, Letter, is_
 from outlive.replica.notes import Note, Resume, SetAside
 from outlive.replica.wiring import Copy
 from outlive.types import Call, Index, Outcome, Reply
+
+log = structlog.get_logger(room="ops")
 
 _REBUILT = (
     "dropped, if the copies answer alike when they are rebuilt; they may then hold other values than clients were told,"
@@ -197,6 +200,7 @@ class DeadLetters:
             told, hint = json.loads(reply.outcome.body), f"it is letter {reply.index} now; mend the service first"
             return problem(reply.outcome.status, told["code"], told["title"], hint)
         status, head, body = reply.outcome.status, reply.outcome.head.decode("latin-1"), reply.outcome.body
+        log.info("dead letter retried", letter=kept.index, index=reply.index, status=status)
         return _json({"index": reply.index, "status": status, "head": head, "body": body, "dropped": dropped})
 
     def _has_letter(self, reply: Reply) -> bool:
@@ -303,7 +307,8 @@ _NO_SUCH_LETTER = problem(
     404,
     "no_such_letter",
     "No such dead letter",
-    "`outlive deadletter list` or GET /deadletters shows them; a copy that is catching up knows only the older ones",
+    "it may have been dropped, or retried, which `outlive logs` tells; `outlive deadletter list` or GET /deadletters"
+    " shows those that are left, but a copy that is catching up knows only the older ones",
 )
 _UNDECIDED = problem(
     409, "undecided", "It is not known yet whether the request was executed", "drop it, which sets it aside, or wait"

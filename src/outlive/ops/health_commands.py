@@ -116,7 +116,13 @@ def _missing(state: str, data_dir: Path | None, admin: str | None, tls: Path | N
     late = [row for row in rows if row["state"] != state]
     if gone := [row for row in late if row.get("refused_to_start") or row.get("lost_directory")]:
         raise NetworkRefused(f"{gone[0]['name']} has stopped for good", "see `outlive status`")
-    return "; ".join(f"{row['name']} {row.get('progress') or 'is ' + row['state']}" for row in late)
+    return "; ".join(f"{row['name']} {_why_late(row)}" for row in late)
+
+
+def _why_late(row: view.Row) -> str:
+    if why := row.get("why_not_up"):
+        return f"does not come up: {why.partition(' - ')[0]}"  # `status` has the hint
+    return row.get("progress") or f"is {row['state']}"
 
 
 def _before_start(run: RunConfig) -> list[Finding]:
