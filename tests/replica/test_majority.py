@@ -88,22 +88,35 @@ def test_a_replica_whose_answers_are_gone_may_start_once_it_is_rescued(tmp_path:
     majority.refuse_without_answers(tmp_path / "answers")
 
 
-@pytest.mark.parametrize("rescued", [True, False])
 @pytest.mark.parametrize(("status", "wrong_at"), [(500, 2), (429, 2), (200, 0)])
-async def test_a_copy_whose_lone_failure_is_dropped_counts_as_wrong(
-    tmp_path: Path, rescued: bool, status: int, wrong_at: int
-) -> None:
-    """A rescue drops what is not agreed, and so do other ignored fields. A `contract` service would be believed."""
+async def test_a_copy_whose_lone_failure_is_dropped_counts_as_wrong(tmp_path: Path, status: int, wrong_at: int) -> None:
+    """A rescue drops what is not agreed. A `contract` service would be believed."""
     three = Three(tmp_path, 3)
     for index in (1, 2, 3):
         three.answer(THREE, index, status=status if index == 2 else 200)
     three.views[THREE].close()
-    if rescued:
-        majority.forget_lost_answers(3, (), tmp_path / "r3", ())
-    options = MajorityOptions(noise=() if rescued else ("X-Id",))
-    ordering = MemoryOrdering(three.log)
-    Majority(THREE, ordering, Nobody(), tmp_path / "r3", WORLD.now_ms, bytes, options).close()
+    majority.forget_lost_answers(3, (), tmp_path / "r3", ())
     assert three.start(THREE).wrong.at == wrong_at
+
+
+@pytest.mark.parametrize(("first", "now", "agreed"), [(500, 200, 0), (200, 200, 1), (404, 404, 1)])
+async def test_a_copy_stands_by_an_answer_that_is_not_agreed_when_other_fields_are_ignored(
+    tmp_path: Path, first: int, now: int, agreed: int
+) -> None:
+    """A peer may have counted it, told its client, and lost its disk."""
+    three = Three(tmp_path, 1)
+    three.views.pop(ONE).close()
+    three.answer(TWO, 1, status=first)
+    three.views[TWO].close()
+    options = MajorityOptions(noise=("X-Id",))
+    Majority(TWO, MemoryOrdering(three.log), Nobody(), tmp_path / "r2", WORLD.now_ms, bytes, options).close()
+    del three.views[TWO]
+    two = three.start(TWO, first_life=False)
+    for me in (TWO, THREE):
+        three.answer(me, 1, status=now)
+    await until(lambda: three.views[THREE].agreement.peers_answers(1) or two.agreement.confirmed)
+    await asyncio.sleep(0.05)
+    assert (two.agreement.confirmed, bool(three.troubles[TWO])) == (agreed, not agreed)
 
 
 @pytest.mark.parametrize("full", [False, True])

@@ -15,13 +15,13 @@ A digest may tell less than that. Then it agrees with all that are the same in w
 
     it has               made by            for
     no fields            `without_fields`   copies that ignore different fields
-    only its `Location`  `only_location`    a redirect that was agreed before the ignored fields were changed
+    only its `Location`  `only_location`    a redirect that was given before the ignored fields were changed
     only a status        `excused`          an answer that nobody can give again
     nothing: UNKNOWN     see below
 
-So it takes `matching_count` to compare with the ledger. Votes are counted by `==`, once `Agreement._count` has brought
-them to one form. Whoever hashes digests needs one form too, so the applier gives histories and retrials that of its own
-answer. Only for a command that is left out does it take the ledger's, and completes that by `to_request`.
+So it takes `matching_count` to compare with the ledger. Votes are counted more strictly (`count_votes`).
+Whoever hashes digests needs one form, so the applier gives histories and retrials that of its own answer.
+Only for a command that is left out does it take the ledger's, and completes that by `to_request`.
 
 UNKNOWN says that there is no answer to hold a copy to. It matches every digest, so each source needs a guard:
 
@@ -363,11 +363,26 @@ def _agree(one: bytes, other: bytes) -> bool:
     return _lacks_fields(one) or _lacks_fields(other)
 
 
+def count_votes(votes: Iterable[bytes]) -> tuple[int, bytes]:
+    """Return how many agree on the most frequent first answer, and what all of them tell of it. UNKNOWN is no vote.
+
+    A vote from before the ignored fields were changed lacks its fields, and counts for each answer that it fits.
+    """
+    counts = Counter(digests[:DIGEST_BYTES] for digests in votes)
+    del counts[UNKNOWN]
+    sides = ([digest, *(old for old in counts if _is_part_of(old, digest))] for digest in counts)
+    return max(((sum(counts[one] for one in side), min(side)) for side in sides), default=(0, UNKNOWN))
+
+
+def _is_part_of(old: bytes, digest: bytes) -> bool:
+    """What a digest lacks is zeros, so the one that tells less sorts first."""
+    return old < digest and _lacks_fields(old) and _agree(old, digest)
+
+
 def largest_side(answers: list[bytes]) -> int:
     """Return how many copies gave the most frequent first answer, or may go with it; 0 unless two answers differ."""
-    counts = Counter(digests[:DIGEST_BYTES] for digests in answers)
-    joining = counts.pop(UNKNOWN, 0)
-    return max(counts.values()) + joining if len(counts) > 1 else 0
+    count = count_votes(answers)[0] + sum(digests.startswith(UNKNOWN) for digests in answers)
+    return count if count < len(answers) else 0
 
 
 def told_by_majority(told: Collection[bytes], majority: int) -> bytes:
@@ -377,12 +392,12 @@ def told_by_majority(told: Collection[bytes], majority: int) -> bytes:
     """
     if len(told) >= majority and len(alike := {*told}) == 1:
         return alike.pop()
-    counts = Counter(digests[:DIGEST_BYTES] for digests in told)
-    forgotten = counts.pop(UNKNOWN, 0)
-    digest, count = max(counts.items(), key=lambda item: item[1], default=(UNKNOWN, forgotten))
-    if count < majority:
+    count, digest = count_votes(told)
+    if (count or len(told)) < majority:
         return b""
     longest = sorted((digests for digests in told if digests.startswith(digest)), key=len, reverse=True)[:majority]
+    if len(longest) < majority:
+        return digest  # only some of them lack its fields
     run = longest[-1] if all(digests.startswith(longest[-1]) for digests in longest) else digest
     return _until_remembered(run, told) if UNKNOWN in run else run
 

@@ -78,8 +78,6 @@ class KeptLedger(Ledger):
         """All is agreed up to here, as far as the file tells."""
         self.forgotten_until: Index | None = 0 if first_life else None
         """This copy may have answered commands up to here and not know it; None while it is not known how far."""
-        self.dropped_failure: Index = 0
-        """The first failure among the answers that were dropped for being of another kind; 0 if there is none."""
         self._path = path
         self._outdated = path.with_suffix(_OUTDATED)
         """The file has this name while it can't be written: what it tells holds, but there was more."""
@@ -242,10 +240,8 @@ class KeptLedger(Ledger):
         self.forgotten_until = forgotten if is_whole and end == len(data) and forgotten != _NOT_KNOWN else None
         if kind != self.kind:
             weakened = only_location if kind.startswith(FORMAT) else without_fields
-            super().put(self.first, weakened(self.run(self.first, self.agreed_at_start)))
-            self.dropped_failure = self.first_failure(self.agreed_at_start + 1)
-            super().cut(self.agreed_at_start)  # those that are not agreed would count as other answers
-            self.forgotten_until = None
+            # Those that are not known to be agreed stay, too: a peer may have counted them, and told its client.
+            super().put(self.first, weakened(self.run(self.first, self.last)))
 
     def _load_changes(self, data: bytes, start: int) -> int:
         """Take the changes from byte `start` on that are whole; return where they end, or 0 if there is none."""
@@ -294,7 +290,7 @@ def cut_file(path: Path, kind: bytes, chosen: Index, voted: Iterable[bytes], mar
     else:
         # One that is not agreed may be a failure of this copy alone.
         last = min(ledger.last_answer_to(voted, chosen), ledger.agreed_at_start)
-        if failure := ledger.first_failure(last + 1) or ledger.dropped_failure:
+        if failure := ledger.first_failure(last + 1):
             mark(failure)
         if ledger.first <= last:
             ledger.cut(last)

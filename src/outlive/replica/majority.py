@@ -196,8 +196,6 @@ class Majority:
         """Rebuilds have not helped this copy, and it has not been ready since."""
         self.first_left_out = read_memo(directory / _LEFT_OUT, Index) or 0
         """By a replay here, in any life: later snapshots hold what came of that. Only the operator clears it."""
-        if ledger.dropped_failure:
-            self.wrong.set(ledger.dropped_failure)
         self.agreement.on_agreed = self._on_agreed
         self.agreement.on_wrong_answer = self._on_wrong_answer
         self.agreement.on_split = self._on_split

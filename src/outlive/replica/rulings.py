@@ -44,7 +44,6 @@ service does by chance can't be kept the same.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import NamedTuple
@@ -57,7 +56,7 @@ from outlive.durable import replace_file, with_checksum, without_checksum
 from outlive.errors import StorageBroken
 from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement
-from outlive.replica.answers import UNKNOWN, differing_part, listed, without_fields
+from outlive.replica.answers import UNKNOWN, count_votes, differing_part, listed, without_fields
 from outlive.replica.halts import Halts, Ruling
 from outlive.replica.letters import Letter
 from outlive.replica.notes import (
@@ -573,7 +572,7 @@ def _may_be_answered(electorate: Electorate, reports: Collection[Report]) -> boo
     told = [report.answer for report in reports if report.replica in electorate.voters]
     if len({report.kind for report in reports if report.kind}) > 1:
         told = [*map(without_fields, told)]  # as `Agreement` counts them then
-    most = max(Counter(answer for answer in told if answer != NEVER).values(), default=0)
+    most, _ = count_votes(answer for answer in told if answer != NEVER)
     return most + len(electorate.voters) - len(told) >= electorate.majority
 
 
