@@ -197,7 +197,7 @@ def test_no_answer_is_agreed_to_be_forgotten_while_a_copy_tells_it() -> None:
     assert told_by_majority([done + UNKNOWN, done + UNKNOWN, done], 2) == done + UNKNOWN
 
 
-def test_a_vote_without_fields_joins_one_side_and_unites_none() -> None:
+def test_a_vote_without_fields_adds_one_to_each_answer_that_it_fits() -> None:
     one, other = (AnswerDigest()(Outcome(200, b"X-Id: %d\r\n" % number, b"")) for number in (1, 2))
     old = without_fields(one)
     assert told_by_majority([old, one + one], 2) == old

@@ -107,16 +107,31 @@ async def test_a_copy_stands_by_an_answer_that_is_not_agreed_when_other_fields_a
     three = Three(tmp_path, 1)
     three.views.pop(ONE).close()
     three.answer(TWO, 1, status=first)
-    three.views[TWO].close()
-    options = MajorityOptions(noise=("X-Id",))
-    Majority(TWO, MemoryOrdering(three.log), Nobody(), tmp_path / "r2", WORLD.now_ms, bytes, options).close()
-    del three.views[TWO]
+    three.noise = ("X-Id",)
+    three.start(THREE, first_life=False)
     two = three.start(TWO, first_life=False)
     for me in (TWO, THREE):
         three.answer(me, 1, status=now)
     await until(lambda: three.views[THREE].agreement.peers_answers(1) or two.agreement.confirmed)
     await asyncio.sleep(0.05)
     assert (two.agreement.confirmed, bool(three.troubles[TWO])) == (agreed, not agreed)
+
+
+async def test_answers_that_were_reported_to_differ_still_do_when_that_field_is_ignored(tmp_path: Path) -> None:
+    """The last report may be on its way, and the log judges them as they were given."""
+    three = Three(tmp_path, 1)
+    three.orderings[THREE].propose = lambda batch, while_low=False: False  # type: ignore[method-assign]
+    for me, view in three.views.items():
+        outcome = Outcome(200, b"X-Id: %d\r\n" % me, b"same")
+        view.record(1, command(1), outcome, view.digest_of(outcome), more=False)
+    await until(lambda: len(three.log) == 3 and all(view.rulings._saved for view in three.views.values()))
+    three.views.pop(THREE).close()
+    three.noise = ("X-Id",)
+    one, _ = (three.start(me, first_life=False) for me in (ONE, TWO))
+    await asyncio.sleep(0.1)
+    assert one.agreement.agreed == 0
+    three.start(THREE, first_life=False)
+    await until(lambda: all(view.rulings.of(1) for view in three.views.values()))
 
 
 @pytest.mark.parametrize("full", [False, True])

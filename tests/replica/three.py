@@ -27,6 +27,8 @@ class Three:
     def __init__(self, home: Path, length: int) -> None:
         self.log: list[Batch] = [batch_of(command(name)) for name in range(1, length + 1)]
         self.home = home
+        self.noise: tuple[str, ...] = ()
+        """The fields that sidecars ignore which start from now on."""
         self.orderings: dict[ReplicaId, MemoryOrdering] = {}
         self.views: dict[ReplicaId, Majority] = {}
         self.troubles: dict[ReplicaId, list[Trouble]] = {}
@@ -42,7 +44,10 @@ class Three:
         ordering = self.orderings[me] = MemoryOrdering(self.log)
         ordering.leads = me == ONE
         ordering.propose = self.order  # type: ignore[method-assign]  # whoever proposes, all are told
-        options, new_id = MajorityOptions(first_life=first_life), functools.partial(WORLD.rng.randbytes, 16)
+        options, new_id = (
+            MajorityOptions(noise=self.noise, first_life=first_life),
+            functools.partial(WORLD.rng.randbytes, 16),
+        )
         directory = self.home / f"r{me}"
         view = self.views[me] = Majority(me, ordering, Way(self, me), directory, WORLD.now_ms, new_id, options)
         self.troubles[me] = []

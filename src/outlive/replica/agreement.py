@@ -20,6 +20,7 @@ One whose ledger says UNKNOWN goes with the first answer that it hears. Majoriti
 share a copy: see `_may_contradict`. Notes in the log may weaken an agreed answer to its status (`excuse`), and an
 operator's may set its command aside, or give it up (`keep_failure`). The exception is a power cut: it may take a
 ledger's last second, so that a copy votes twice (`may_have_forgotten`). Decision 0020 says why we accept that.
+A vote from before the ignored fields were changed has no fields, and fits answers that differ in them (`count_votes`).
 
 These indices say how far things are. Always confirmed <= agreed <= ledger.last.
 `executed` is behind `agreed` in a replay, and ahead of it while the peers' answers are on their way.

@@ -370,13 +370,11 @@ def count_votes(votes: Iterable[bytes]) -> tuple[int, bytes]:
     """
     counts = Counter(digests[:DIGEST_BYTES] for digests in votes)
     del counts[UNKNOWN]
-    sides = ([digest, *(old for old in counts if _is_part_of(old, digest))] for digest in counts)
+    if len(counts) == 1:
+        return counts.total(), next(iter(counts))  # as nearly always
+    sides = ({digest, only_location(digest), without_fields(digest)} & counts.keys() for digest in counts)
+    # What a digest lacks is zeros, so the one that tells the least sorts first.
     return max(((sum(counts[one] for one in side), min(side)) for side in sides), default=(0, UNKNOWN))
-
-
-def _is_part_of(old: bytes, digest: bytes) -> bool:
-    """What a digest lacks is zeros, so the one that tells less sorts first."""
-    return old < digest and _lacks_fields(old) and _agree(old, digest)
 
 
 def largest_side(answers: list[bytes]) -> int:
