@@ -285,7 +285,7 @@ async def test_the_service_is_quoted_exactly(door: Door) -> None:
 
 
 async def test_a_replayed_answer_says_so(door: Door) -> None:
-    door.replica.reply = Reply(Outcome(201, b"", b""), 41, ID, replayed=True)
+    door.replica.reply = Reply(Outcome(201, b"Idempotency-Replayed: false\r\n", b""), 41, ID, replayed=True)
     assert (await ask(door, b"POST /a")).fields["idempotency-replayed"] == "true"
     door.replica.reply = Reply(Outcome(201, b"", b""), 41, ID)
     assert "idempotency-replayed" not in (await ask(door, b"POST /a")).fields

@@ -120,7 +120,7 @@ async def test_a_copy_stands_by_an_answer_that_is_not_agreed_when_other_fields_a
 async def test_answers_that_were_reported_to_differ_still_do_when_that_field_is_ignored(tmp_path: Path) -> None:
     """The last report may be on its way, and the log judges them as they were given."""
     three = Three(tmp_path, 1)
-    three.orderings[THREE].propose = lambda batch, while_low=False: False  # type: ignore[method-assign]
+    three.orderings[THREE].propose = lambda *_, **__: False  # type: ignore[method-assign]
     for me, view in three.views.items():
         outcome = Outcome(200, b"X-Id: %d\r\n" % me, b"same")
         view.record(1, command(1), outcome, view.digest_of(outcome), more=False)

@@ -42,6 +42,8 @@ _RESERVED_PATH = b"/.well-known/outlive/"
 
 _REROUTING = PREFIX_FIELDS.union(METHOD_OVERRIDES)
 _PLAIN_PREFIX = re.compile(rb"[\w/.~%@+-]*")
+_SAYS_REPLAYED = re.compile(rb"^idempotency-replayed:.*\n", re.IGNORECASE | re.MULTILINE)
+"""A service that knows keys itself has said "false" in its first answer."""
 _INDEX = re.compile(rb"[0-9]{1,18}")
 _REQUEST_ID = re.compile(rb"[0-9a-f]{32}")
 _READ_MODES = {Mode.READ: ReadMode.LINEARIZABLE, Mode.STALE: ReadMode.STALE, Mode.PASS: ReadMode.PASS}
@@ -159,14 +161,15 @@ class Front:
         self._desk.upgrade(call, accept, self._clock() + self._request_seconds, done)
 
     def _reply(self, respond: Respond, reply: Reply) -> None:
-        extra = self._ours
+        outcome, extra = reply.outcome, self._ours
         if reply.request_id:
             extra = b"Outlive-Request-Id: %b\r\n%b" % (reply.request_id.hex().encode(), extra)
         if reply.replayed:
             extra = b"Idempotency-Replayed: true\r\n" + extra
+            outcome = Outcome(outcome.status, _SAYS_REPLAYED.sub(b"", outcome.head), outcome.body)
         if reply.index:
             extra = b"Outlive-Index: %d\r\n%b" % (reply.index, extra)
-        respond(reply.outcome, extra, reply.index == 0 and reply.outcome.status in _CLOSING)
+        respond(outcome, extra, reply.index == 0 and outcome.status in _CLOSING)
 
     def _answer_here(self, request: Request, route: Route) -> Outcome | None:
         """Return the answer to what is not the service's to answer, or None."""

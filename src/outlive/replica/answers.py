@@ -11,6 +11,11 @@ that two digests tell which part differs.
 A *failure* is a refusal (4xx) or a server error (5xx). Of a refusal, fields and body are left out, and of a server
 error all but the status. A success that is `broken_off` has the service's status, and a mark for fields and body.
 
+    an answer   status   request   fields      body
+    200         00c8     a1b2      5e1f 09c4   77d0...
+    404         0194     a1b2      0000 0000   0000...
+    500         01f4     0000      0000 0000   0000...
+
 A digest may tell less than that. Then it agrees with all that are the same in what it tells:
 
     it has               made by            for

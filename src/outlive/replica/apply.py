@@ -7,8 +7,8 @@ from this loop, and is a function of the log and of the service's answers. `Ruli
 At the ends of some batches of commands, told by `due`, the loop stands still with nothing at the service, so that a
 snapshot can be taken; it goes on at `resume`.
 
-It never decides what a failed call means. It stops there, keeps the command, and asks `on_call_failed`; the recovery
-then either records a refusal as the command's outcome or rebuilds the service and starts over. Commands that were set
+It never decides what a failed call means. It stops there, keeps the command, and asks `on_call_failed`; `failures`
+then either records a 502 as the command's outcome, or has the service rebuilt to start over. Commands that were set
 aside are passed over (`rulings`), and each answer is told to the peers (`agreement`).
 
 When the service ends, and when another has started:
@@ -426,20 +426,20 @@ class Applier:
         else:
             self.settle(answer)
 
-    def _finish(self, turn: Turn, command: Command, outcome: Outcome, answer: bytes) -> None:
+    def _finish(self, turn: Turn, command: Command, outcome: Outcome, digest: bytes) -> None:
         # What was forgotten counts for nothing, or its request id could be forgotten here earlier than elsewhere.
-        shared_bytes = 0 if answer == UNKNOWN else self.majority.digest_of.shared_bytes(outcome)
+        shared_bytes = 0 if digest == UNKNOWN else self.majority.digest_of.shared_bytes(outcome)
         self.sessions.store(turn.index, command, outcome, shared_bytes)
-        self._record(turn, command, outcome, answer)
+        self._record(turn, command, outcome, digest)
 
-    def _record(self, turn: Turn, command: Command, outcome: Outcome, answer: bytes, *, replayed: bool = False) -> None:
-        """Take what came of a command; `answer` is its digest."""
+    def _record(self, turn: Turn, command: Command, outcome: Outcome, digest: bytes, *, replayed: bool = False) -> None:
+        """Take what came of a command. `digest` is of its answer, and `self.digest` of all history."""
         self.applied = turn.index
         self.time_ms = max(self.time_ms, command.time_ms)
-        self.digest = extend_digest(self.digest, turn.index, command, answer)
-        self.digest_complete &= answer != UNKNOWN
+        self.digest = extend_digest(self.digest, turn.index, command, digest)
+        self.digest_complete &= digest != UNKNOWN
         self.majority.histories.record(turn.index, self.known_digest)
-        self.majority.record(turn.index, command, outcome, answer, more=bool(self._sent or self._todo))
+        self.majority.record(turn.index, command, outcome, digest, more=bool(self._sent or self._todo))
         self._reach(turn.end)
         stretch = self.stretch
         quiet = self._quiet = self.running and turn.end is not None and turn.end.quiet

@@ -246,7 +246,7 @@ class Connection(asyncio.Protocol):
                     self._fail(CallFailed(Fate.LOST, "a refusal that ends the connection may be of a later call"))
                     return
                 self.moved_at = self._loop.time()
-                if self._may_go_on(outcome) and self._transport is not None:
+                if self._may_still_be_at_work(outcome) and self._transport is not None:
                     self._let_finish(outcome)
                     # Whatever it makes of an unread body comes before the next call then, at all copies.
                     with contextlib.suppress(OSError):
@@ -284,7 +284,7 @@ class Connection(asyncio.Protocol):
         if is_loose and not is_alone:
             self._fail(CallFailed(Fate.LOST, "this server may send more than its answer, so it gets no pipeline"))
 
-    def _may_go_on(self, outcome: Outcome) -> bool:
+    def _may_still_be_at_work(self, outcome: Outcome) -> bool:
         if not (self._lets_finish and len(self._calls) == 1):
             return False
         return _may_send_more(outcome) and bool(self._parser.keep_alive or self._parser.take_rest())

@@ -74,7 +74,7 @@ class Failures:
         self._loop = asyncio.get_running_loop()
         self._began_at = 0.0
         """When the present service was started. Work before that kept another process busy."""
-        self._dropped_at: deque[Index] = deque(maxlen=DROPS_KEPT)
+        self._lost_calls: deque[Index] = deque(maxlen=DROPS_KEPT)
         """The last commands whose fate was RESET, or LOST, as a reset of a kept connection is."""
         self._resets_itself = False
         """The service has reset the connection twice at one command, so it leaves large bodies unread."""
@@ -180,7 +180,7 @@ class Failures:
 
     def _suspect_lost(self, why: str) -> None:
         """The calls of a living service may have been executed or not. Alone on a rebuilt one it will show."""
-        self._dropped_at.append(self._applier.current_index)
+        self._lost_calls.append(self._applier.current_index)
         self._distrust_index()
         self._suspect("ended")  # a lost connection counts as that, too
         if not (self._lane.single_use or self._lane.has_just_woken):
@@ -190,11 +190,11 @@ class Failures:
 
     def _note_reset(self) -> None:
         """Only a second try tells whose a reset was. It is learnt once, or each large request could cost a rebuild."""
-        self._resets_itself |= self._applier.current_index in self._dropped_at
-        self._dropped_at.append(self._applier.current_index)
+        self._resets_itself |= self._applier.current_index in self._lost_calls
+        self._lost_calls.append(self._applier.current_index)
 
     def _needs_second_try(self) -> bool:
-        """Say whether a false 502 for the present command might go unnoticed. It can't if a success is agreed."""
+        """Say whether a false 502 for this command might go unnoticed. It can't if a status below 500 is agreed."""
         agreement, index = self._majority.agreement, self._applier.current_index
         return index > agreement.agreed or agreement.has_server_error(index)
 

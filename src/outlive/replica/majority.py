@@ -283,44 +283,44 @@ class Majority:
         """Say whether the answer on record is a success that is `broken_off`."""
         return broke_off(self._ledger.get(index))
 
-    def record(self, index: Index, command: Command, outcome: Outcome, answer: bytes, *, more: bool) -> None:
+    def record(self, index: Index, command: Command, outcome: Outcome, digest: bytes, *, more: bool) -> None:
         """Take this copy's answer at the next index, and its digest; `more` commands follow at once.
 
-        `outcome` is what a client gets. `answer` has the service's own status: none if the command was not executed or
+        `outcome` is what a client gets. `digest` has the service's own status: none if the command was not executed or
         its answer is forgotten, and a success where that broke off.
         """
         if index == self.last_call.call.index:
             self.last_call.write(SentCommand())
         self._hold_until_agreed(Answered(index, command, outcome))
         for retrial in self.rulings.retrials.values():
-            retrial.take(index, command, answer)
+            retrial.take(index, command, digest)
         if not command.is_note:
-            self.loading.note_answer(index, answer)
-        if outcome.status >= 500 and self.loading.may_explain(index, answer, in_doubt=self._is_in_doubt(index, answer)):
+            self.loading.note_answer(index, digest)
+        if outcome.status >= 500 and self.loading.may_explain(index, digest, in_doubt=self._is_in_doubt(index, digest)):
             self._withhold(index, outcome.status)
             return
-        if status_of(answer) >= 300:
-            self._warn_of_possible_loss(index, command, outcome, answer)
-        self.agreement.record(index, answer, more=more)  # the step that a healthy write is here for
+        if status_of(digest) >= 300:
+            self._warn_of_possible_loss(index, command, outcome, digest)
+        self.agreement.record(index, digest, more=more)  # the step that a healthy write is here for
         self._keep_new_failures()
         self._remember_omission()
         if self.agreement.in_contract_state:
-            self._prepare_for_crash(index, answer)
+            self._prepare_for_crash(index, digest)
 
-    def _is_in_doubt(self, index: Index, answer: bytes) -> bool:
+    def _is_in_doubt(self, index: Index, digest: bytes) -> bool:
         """Say whether a command fails now that may have succeeded just before a power cut."""
-        return is_failure(answer) and self.agreement.may_have_forgotten(index)
+        return is_failure(digest) and self.agreement.may_have_forgotten(index)
 
-    def _warn_of_possible_loss(self, index: Index, command: Command, outcome: Outcome, answer: bytes) -> None:
+    def _warn_of_possible_loss(self, index: Index, command: Command, outcome: Outcome, digest: bytes) -> None:
         """Name a command that fails or is redirected now, if its first answer is not known any more."""
-        if self._is_in_doubt(index, answer):
+        if self._is_in_doubt(index, digest):
             self._name_failure(index, command, outcome, "just before the replicas went down")
-        elif is_failure(answer) and self.agreement.is_given_up(index) and self._compared_at(index) > index:
+        elif is_failure(digest) and self.agreement.is_given_up(index) and self._compared_at(index) > index:
             self._name_failure(index, command, outcome, "before a dead letter was dropped")
-            self._new_failures.append((index, answer))
-        elif self.agreement.may_have_forgotten(index) and status_of(answer) != 304:
+            self._new_failures.append((index, digest))
+        elif self.agreement.may_have_forgotten(index) and status_of(digest) != 304:
             # Not for `may_be_lost`: a form is redirected either way.
-            log.warning(REDIRECTED, index=index, request=request_line(command.head), status=status_of(answer))
+            log.warning(REDIRECTED, index=index, request=request_line(command.head), status=status_of(digest))
 
     def _hold_until_agreed(self, answered: Answered) -> None:
         # A copy that differs may execute on, and then has to name the request.
@@ -336,16 +336,16 @@ class Majority:
         when = "where it had succeeded" if self.agreement.is_given_up(index) else when
         self.on_rebuild(Trouble(index, f"{status} {when}", transient=True, status=status))
 
-    def _prepare_for_crash(self, index: Index, answer: bytes) -> None:
+    def _prepare_for_crash(self, index: Index, digest: bytes) -> None:
         """Have the disk know what a `contract` service has answered, before that gets the next command.
 
         It may be the only copy that failed. After a power cut its last index would pass for proof that it has this one.
         """
-        if index == self._marked_at == self.wrong.at and answer != UNKNOWN and not self.agreement.differs:
+        if index == self._marked_at == self.wrong.at and digest != UNKNOWN and not self.agreement.differs:
             self.mark_sound_until(index)  # no later command is at the service: `contract` allows no pipeline
-        if status_of(answer) >= 500 and index > self.recalled.failed:
+        if status_of(digest) >= 500 and index > self.recalled.failed:
             self.recalled.note_server_error(index)
-        if is_failure(answer) and index > self.agreement.agreed and not self.agreement.secure():
+        if is_failure(digest) and index > self.agreement.agreed and not self.agreement.secure():
             self.wrong.set(index)
 
     def _name_failure(self, index: Index, command: Command, outcome: Outcome, when: str) -> None:
