@@ -51,6 +51,7 @@ def test_chance_is_found_that_no_answer_to_a_write_shows(tmp_path: Path) -> None
     done = examine(tmp_path, NOTE, NOTES, "notes.py", "--ids")
     assert done.returncode == 1, done
     assert "the copies answer the same read differently" in done.stdout
+    assert "Not by files" in done.stdout
     assert "Neither way fits" in done.stdout
 
 

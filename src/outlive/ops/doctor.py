@@ -124,6 +124,8 @@ class Doctor:
             )
             way = ["--files", self._files]
             fitting = way if self._fits(way) else fitting
+        else:
+            self._say("Not by files: it was not seen to write any in this directory. If it does, give --files.")
         if fitting is None:
             self._say("Neither way fits the service as it is.", "bold red")
             return 1
