@@ -197,14 +197,6 @@ def test_no_answer_is_agreed_to_be_forgotten_while_a_copy_tells_it() -> None:
     assert told_by_majority([done + UNKNOWN, done + UNKNOWN, done], 2) == done + UNKNOWN
 
 
-def test_a_vote_without_fields_adds_one_to_each_answer_that_it_fits() -> None:
-    one, other = (AnswerDigest()(Outcome(200, b"X-Id: %d\r\n" % number, b"")) for number in (1, 2))
-    old = without_fields(one)
-    assert told_by_majority([old, one + one], 2) == old
-    assert told_by_majority([old, one, other], 3) == b"", "reports may have set that aside"
-    assert told_by_majority([old, AnswerDigest()(answer(201))], 2) == b""
-
-
 @pytest.mark.parametrize("name", ["status", "body"])
 def test_a_field_is_not_taken_for_the_part_with_its_name(name: str) -> None:
     one, other = (AnswerDigest().parts(answer(head=f"{name}: {value}\r\n".encode())) for value in "12")

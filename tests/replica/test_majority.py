@@ -99,39 +99,35 @@ async def test_a_copy_whose_lone_failure_is_dropped_counts_as_wrong(tmp_path: Pa
     assert three.start(THREE).wrong.at == wrong_at
 
 
-@pytest.mark.parametrize(("first", "now", "agreed"), [(500, 200, 0), (200, 200, 1), (404, 404, 1)])
+async def with_other_fields(three: Three, before: dict[ReplicaId, Outcome], after: dict[ReplicaId, Outcome]) -> None:
+    """Have copies answer a command unheard, and again when another field is ignored. Return once all was said."""
+    for outcomes, noise in ((before, ("X-Trace",)), (after, ())):
+        for me, outcome in outcomes.items():
+            three.views[me].record(1, command(1), outcome, three.views[me].digest_of(outcome), more=False)
+        if noise:
+            three.noise = noise
+            for me in (ONE, TWO, THREE):
+                three.start(me, first_life=False)
+    for _ in range(20):
+        await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize(("first", "now"), [(500, 200), (200, 409), (200, 200), (404, 404)])
 async def test_a_copy_stands_by_an_answer_that_is_not_agreed_when_other_fields_are_ignored(
-    tmp_path: Path, first: int, now: int, agreed: int
+    tmp_path: Path, first: int, now: int
 ) -> None:
     """A peer may have counted it, told its client, and lost its disk."""
     three = Three(tmp_path, 1)
-    three.views.pop(ONE).close()
-    three.answer(TWO, 1, status=first)
-    three.noise = ("X-Id",)
-    three.start(THREE, first_life=False)
-    two = three.start(TWO, first_life=False)
-    for me in (TWO, THREE):
-        three.answer(me, 1, status=now)
-    await until(lambda: three.views[THREE].agreement.peers_answers(1) or two.agreement.confirmed)
-    await asyncio.sleep(0.05)
-    assert (two.agreement.confirmed, bool(three.troubles[TWO])) == (agreed, not agreed)
+    await with_other_fields(three, {TWO: Outcome(first, b"", b"")}, dict.fromkeys((TWO, THREE), Outcome(now, b"", b"")))
+    assert (three.views[THREE].may_answer(1), not three.troubles[TWO]) == (first == now, first == now)
 
 
-async def test_answers_that_were_reported_to_differ_still_do_when_that_field_is_ignored(tmp_path: Path) -> None:
-    """The last report may be on its way, and the log judges them as they were given."""
+async def test_fields_that_still_count_are_compared_anew_when_others_are_ignored(tmp_path: Path) -> None:
     three = Three(tmp_path, 1)
-    three.orderings[THREE].propose = lambda *_, **__: False  # type: ignore[method-assign]
-    for me, view in three.views.items():
-        outcome = Outcome(200, b"X-Id: %d\r\n" % me, b"same")
-        view.record(1, command(1), outcome, view.digest_of(outcome), more=False)
-    await until(lambda: len(three.log) == 3 and all(view.rulings._saved for view in three.views.values()))
-    three.views.pop(THREE).close()
-    three.noise = ("X-Id",)
-    one, _ = (three.start(me, first_life=False) for me in (ONE, TWO))
-    await asyncio.sleep(0.1)
-    assert one.agreement.agreed == 0
-    three.start(THREE, first_life=False)
-    await until(lambda: all(view.rulings.of(1) for view in three.views.values()))
+    created = {me: Outcome(201, b"Location: /%d\r\n" % me, b"") for me in (ONE, TWO)}
+    await with_other_fields(three, created, created)
+    assert [view.agreement.agreed for view in three.views.values()] == [0, 0, 0]
+    assert [view.wrong.at for view in three.views.values()] == [1, 1, 0], "a `contract` service has to answer anew"
 
 
 @pytest.mark.parametrize("full", [False, True])

@@ -93,8 +93,8 @@ async def test_a_contract_service_that_holds_what_a_peers_snapshot_lacks_gets_it
         copy.applier.majority.agreement._skip(2)  # as if the answers were heard, so that only the letter tells
     if at_peers == "forgotten":  # the peers began with that snapshot themselves, and are heard first
         agreement = copy.majority.agreement
-        agreement._asked_at -= limits.SWEEP_SECONDS  # nobody is asked sooner
         for peer in map(ReplicaId, (2, 3)):
+            agreement._asked_at -= 1  # else it has only just asked
             agreement.on_message(peer, CODEC.encode(Answers(3, b"", 2, 3, 0, agreement.kind)))
         assert agreement.agreed == 2
     copy.run()

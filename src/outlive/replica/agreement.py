@@ -20,7 +20,7 @@ One whose ledger says UNKNOWN goes with the first answer that it hears. Majoriti
 share a copy: see `_may_contradict`. Notes in the log may weaken an agreed answer to its status (`excuse`), and an
 operator's may set its command aside, or give it up (`keep_failure`). The exception is a power cut: it may take a
 ledger's last second, so that a copy votes twice (`may_have_forgotten`). Decision 0020 says why we accept that.
-A vote from before the ignored fields were changed has no fields, and fits answers that differ in them (`count_votes`).
+After a change of the ignored fields, a success that is not agreed counts only once the copy has given it again.
 
 These indices say how far things are. Always confirmed <= agreed <= ledger.last.
 `executed` is behind `agreed` in a replay, and ahead of it while the peers' answers are on their way.
@@ -53,10 +53,12 @@ from outlive.replica.answers import (
     Ledger,
     WrongAnswer,
     any_server_error,
+    completes,
     count_until_set_aside,
     excused,
     first_unheard_error,
     is_failure,
+    is_weakened,
     largest_side,
     matches,
     matching_count,
@@ -179,7 +181,7 @@ class Agreement:
         differs        anything                            nothing is told
         executed it    anything, but it is set aside       the copy is wrong
         passed it by   an answer that is not agreed        the ledger is cut there: it was set aside since
-        anything       nothing, or an unagreed UNKNOWN     the answer is kept and told; `_adopt` compares it later
+        anything       nothing, or what this `completes`   the answer is kept and told; `_adopt` compares it later
         anything       anything else                       the copy is wrong, unless they match (see `_use_up_retry`)
         """
         assert index == self.executed + 1, (index, self.executed)
@@ -193,7 +195,7 @@ class Agreement:
         if digest == NOT_EXECUTED and index > self.agreed and self.has_answer(index):
             self._ledger.cut(index - 1)  # what followed is answered anew
         kept = self._ledger.get(index)
-        if index > self._ledger.last or (index > self.agreed and kept == UNKNOWN and digest != UNKNOWN):
+        if index > self._ledger.last or (index > self.agreed and completes(digest, kept)):
             self._ledger.put(index, digest)  # a new write takes this branch, unless the peers were quicker
             if self.in_contract_state:
                 self._ledger.keep(self.agreed)
@@ -286,7 +288,8 @@ class Agreement:
 
     def given(self, index: Index) -> bytes:
         """Return the answer that this copy stands by, to a command that is not agreed; nothing if it gave none."""
-        return self._ledger.run(index, index) if index > self.agreed else b""
+        digest = self._ledger.run(index, index) if index > self.agreed else b""
+        return UNKNOWN if is_weakened(digest) else digest
 
     @property
     def forgotten_until(self) -> Index | None:
@@ -390,16 +393,11 @@ class Agreement:
         """Tell digests from `first` on, as many as a message holds; return the last."""
         self._ledger.keep(self.agreed)
         first = max(min(first, self.agreed + 1), self._ledger.first)
-        digests = self._ledger.run(first, min(first + limits.ANSWERS_TOLD_MAX - 1, self._may_tell))
+        digests = self._ledger.run(first, min(first + limits.ANSWERS_TOLD_MAX - 1, self._ledger.may_tell(self.agreed)))
         before = self._ledger.run(max(first - limits.ANSWERS_OVERLAP, self._ledger.first), first - 1)
         message = Answers(first, digests, self.agreed, self._ledger.first, self._now_ms(), self._ledger.kind, before)
         self._channel.send(to, CODEC.encode(message))
         return first + len(digests) // DIGEST_BYTES - 1
-
-    @property
-    def _may_tell(self) -> Index:
-        """The last answer that may count. While a 5xx is on its way to the disk, only agreed answers do."""
-        return self.agreed if self._ledger.urgent else self._ledger.last
 
     def _flush_soon(self, *, more: bool) -> None:
         if more and self._flushing is None:
@@ -509,7 +507,7 @@ class Agreement:
 
     def _told_by(self, voter: ReplicaId, first: Index, last: Index) -> bytes:
         if voter == self._me:
-            return self._ledger.run(first, min(last, self._may_tell))
+            return self._ledger.run(first, min(last, self._ledger.may_tell(self.agreed)))
         return self._peers[voter].digests(first, last) if voter in self._peers else b""
 
     def _report_if_split(self, index: Index, told: dict[ReplicaId, bytes], *, missing: int) -> None:

@@ -24,9 +24,9 @@ A digest may tell less than that. Then it agrees with all that are the same in w
     only a status        `excused`          an answer that nobody can give again
     nothing: UNKNOWN     see below
 
-So it takes `matching_count` to compare with the ledger. Votes are counted more strictly (`count_votes`).
-Whoever hashes digests needs one form, so the applier gives histories and retrials that of its own answer.
-Only for a command that is left out does it take the ledger's, and completes that by `to_request`.
+So it takes `matching_count` to compare with the ledger. Votes are counted by `==`, once `Agreement._count` has brought
+them to one form. Whoever hashes digests needs one form too, so the applier gives histories and retrials that of its own
+answer. Only for a command that is left out does it take the ledger's, and completes that by `to_request`.
 
 UNKNOWN says that there is no answer to hold a copy to. It matches every digest, so each source needs a guard:
 
@@ -220,6 +220,21 @@ def only_location(digests: bytes) -> bytes:
     return bytes(rest)
 
 
+def has_compared_fields(digest: bytes) -> bool:
+    """Say whether the ignored fields have a part in such a digest."""
+    return 200 <= status_of(digest) < 400 and not broke_off(digest)
+
+
+def is_weakened(digest: bytes) -> bool:
+    """Say whether it has lost its fields, since others are ignored now. A replay is held to it, but it is no vote."""
+    return has_compared_fields(digest) and _lacks_fields(digest)
+
+
+def completes(ours: bytes, kept: bytes) -> bool:
+    """Say whether this copy's answer is the vote that it still owes for the one which it has `kept`."""
+    return ours != UNKNOWN and (kept == UNKNOWN or (is_weakened(kept) and matches(ours, kept)))
+
+
 def _location_of(digest: bytes) -> bytes:
     return digest[_LOCATION] if 300 <= status_of(digest) < 400 else _ANY_LOCATION
 
@@ -368,24 +383,11 @@ def _agree(one: bytes, other: bytes) -> bool:
     return _lacks_fields(one) or _lacks_fields(other)
 
 
-def count_votes(votes: Iterable[bytes]) -> tuple[int, bytes]:
-    """Return how many agree on the most frequent first answer, and what all of them tell of it. UNKNOWN is no vote.
-
-    A vote from before the ignored fields were changed lacks its fields, and counts for each answer that it fits.
-    """
-    counts = Counter(digests[:DIGEST_BYTES] for digests in votes)
-    del counts[UNKNOWN]
-    if len(counts) == 1:
-        return counts.total(), next(iter(counts))  # as nearly always
-    sides = ({digest, only_location(digest), without_fields(digest)} & counts.keys() for digest in counts)
-    # What a digest lacks is zeros, so the one that tells the least sorts first.
-    return max(((sum(counts[one] for one in side), min(side)) for side in sides), default=(0, UNKNOWN))
-
-
 def largest_side(answers: list[bytes]) -> int:
     """Return how many copies gave the most frequent first answer, or may go with it; 0 unless two answers differ."""
-    count = count_votes(answers)[0] + sum(digests.startswith(UNKNOWN) for digests in answers)
-    return count if count < len(answers) else 0
+    counts = Counter(digests[:DIGEST_BYTES] for digests in answers)
+    joining = counts.pop(UNKNOWN, 0)
+    return max(counts.values()) + joining if len(counts) > 1 else 0
 
 
 def told_by_majority(told: Collection[bytes], majority: int) -> bytes:
@@ -395,12 +397,12 @@ def told_by_majority(told: Collection[bytes], majority: int) -> bytes:
     """
     if len(told) >= majority and len(alike := {*told}) == 1:
         return alike.pop()
-    count, digest = count_votes(told)
-    if (count or len(told)) < majority:
+    counts = Counter(digests[:DIGEST_BYTES] for digests in told)
+    forgotten = counts.pop(UNKNOWN, 0)
+    digest, count = max(counts.items(), key=lambda item: item[1], default=(UNKNOWN, forgotten))
+    if count < majority:
         return b""
     longest = sorted((digests for digests in told if digests.startswith(digest)), key=len, reverse=True)[:majority]
-    if len(longest) < majority:
-        return digest  # only some of them lack its fields
     run = longest[-1] if all(digests.startswith(longest[-1]) for digests in longest) else digest
     return _until_remembered(run, told) if UNKNOWN in run else run
 

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import os
 import struct
+from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
@@ -35,6 +36,8 @@ from outlive.replica.answers import (
     FORMAT,
     Ledger,
     any_server_error,
+    has_compared_fields,
+    is_weakened,
     of_other_requests,
     only_location,
     without_fields,
@@ -93,6 +96,8 @@ class KeptLedger(Ledger):
         self._lengths = _Lengths(0, 0, 0)
         self.urgent = False
         """The disk lacks something that it must have before anybody hears of it."""
+        self._weakened: deque[Index] = deque()
+        """Where an answer that is not agreed may be `is_weakened`."""
         self._load()
         self._marked = self.agreed_at_start
 
@@ -113,6 +118,17 @@ class KeptLedger(Ledger):
         """Drop what comes before and at `last`."""
         super().forget(last)
         self._anew = True
+
+    def first_weakened(self, agreed: Index) -> Index:
+        """Return the first command after `agreed` that this copy has to answer anew before it has a vote; or 0."""
+        weakened = self._weakened
+        while weakened and not (weakened[0] > agreed and is_weakened(self.get(weakened[0]))):
+            weakened.popleft()
+        return weakened[0] if weakened else 0
+
+    def may_tell(self, agreed: Index) -> Index:
+        """Return the last answer that may count. While a 5xx is on its way to the disk, only agreed answers do."""
+        return agreed if self.urgent else (self.first_weakened(agreed) or self.last + 1) - 1
 
     def contradicts(self, other: KeptLedger) -> bool:
         """Say whether two stopped replicas have agreed on answers to different requests."""
@@ -240,8 +256,14 @@ class KeptLedger(Ledger):
         self.forgotten_until = forgotten if is_whole and end == len(data) and forgotten != _NOT_KNOWN else None
         if kind != self.kind:
             weakened = only_location if kind.startswith(FORMAT) else without_fields
-            # Those that are not known to be agreed stay, too: a peer may have counted them, and told its client.
-            super().put(self.first, weakened(self.run(self.first, self.last)))
+            super().put(self.first, weakened(self.run(self.first, self.agreed_at_start)))
+            for index in self._not_agreed(has_compared_fields):  # a peer may have counted them, and told its client
+                super().put(index, weakened(self.get(index)))
+        self._weakened = deque(self._not_agreed(is_weakened))
+
+    def _not_agreed(self, fits: Callable[[bytes], bool]) -> list[Index]:
+        indices = range(max(self.first, self.agreed_at_start + 1), self.last + 1)
+        return [index for index in indices if fits(self.get(index))]
 
     def _load_changes(self, data: bytes, start: int) -> int:
         """Take the changes from byte `start` on that are whole; return where they end, or 0 if there is none."""

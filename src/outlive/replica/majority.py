@@ -37,9 +37,7 @@ from outlive.replica.answers import (
     is_failure,
     is_undone,
     may_be_transient,
-    only_location,
     status_of,
-    without_fields,
 )
 from outlive.replica.broken_off import broken_off
 from outlive.replica.histories import Histories
@@ -179,7 +177,6 @@ class Majority:
         self.last_call = LastCall(directory, is_kept=not options.first_life)
         self.agreement = Agreement(me, channel, self.ahead, now_ms, ledger, wait=options.wait)
         self.rulings = Rulings(me, ordering, self.ahead, self.agreement, directory / _REPORTS, new_id)
-        self._stand_by_reports()
         self.histories = Histories(me, lambda: self.ahead.electorate, self._settled, _parted)
         self._open: deque[Answered] = deque()
         """This copy's answers that are not agreed yet; none that came while it held ANSWERS_OPEN_MAX of them."""
@@ -199,6 +196,8 @@ class Majority:
         """Rebuilds have not helped this copy, and it has not been ready since."""
         self.first_left_out = read_memo(directory / _LEFT_OUT, Index) or 0
         """By a replay here, in any life: later snapshots hold what came of that. Only the operator clears it."""
+        if weakened := ledger.first_weakened(self.agreement.agreed):
+            self.wrong.set(weakened)  # a `contract` service would not answer it again
         self.agreement.on_agreed = self._on_agreed
         self.agreement.on_wrong_answer = self._on_wrong_answer
         self.agreement.on_split = self._on_split
@@ -209,13 +208,6 @@ class Majority:
         self.rulings.on_ruled = self._on_ruled
         self.rulings.on_retrial = self._on_retrial
         self.rulings.on_excused = lambda first, last, lost: self.agreement.excuse(first, last, lost=lost)
-
-    def _stand_by_reports(self) -> None:
-        """Give a reported answer its fields back, if others are ignored now. It might be agreed and set aside."""
-        for report in self.rulings.own_reports():
-            weakened = only_location(report.answer), without_fields(report.answer)
-            if report.answer and self.agreement.given(report.index) in weakened:
-                self._ledger.put(report.index, report.answer)
 
     def restart(self, point: Slot, index: Index, membership: Membership, sessions: SessionTable) -> None:
         """The service holds what was ordered up to `point`, and goes on from there."""

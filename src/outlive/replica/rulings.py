@@ -44,6 +44,7 @@ service does by chance can't be kept the same.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import NamedTuple
@@ -56,7 +57,7 @@ from outlive.durable import replace_file, with_checksum, without_checksum
 from outlive.errors import StorageBroken
 from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement
-from outlive.replica.answers import UNKNOWN, count_votes, differing_part, largest_side, listed, without_fields
+from outlive.replica.answers import UNKNOWN, differing_part, listed, without_fields
 from outlive.replica.halts import Halts, Ruling
 from outlive.replica.letters import Letter
 from outlive.replica.notes import (
@@ -240,10 +241,6 @@ class Rulings:
     def reported(self, index: Index) -> dict[ReplicaId, bytes]:
         """Return the answers that replicas have reported for a command; some may be NEVER."""
         return {replica: report.answer for replica, report in self._reports.get(index, {}).items()}
-
-    def own_reports(self) -> Collection[Report]:
-        """Return those of this replica, whether or not the log has them."""
-        return self._mine.values()
 
     def admit(self, index: Index) -> bool:
         """Let this copy execute a command, or have it wait until `on_news`. A suspect that is let in is on trial."""
@@ -495,7 +492,7 @@ class Rulings:
         self._agreement.refuse_if_answered(index)
         if index in self.retrials:
             self._fail_retrial(index)
-        elif largest_side([report.answer for report in reports if report.answer != NEVER]):
+        elif len({report.answer for report in reports} - {NEVER}) > 1:
             self._set_aside(Ruling(index, "differs", _differing(reports)))
         else:
             self._set_aside(Ruling(index, next(report.cause for report in reports if report.answer == NEVER)))
@@ -576,7 +573,7 @@ def _may_be_answered(electorate: Electorate, reports: Collection[Report]) -> boo
     told = [report.answer for report in reports if report.replica in electorate.voters]
     if len({report.kind for report in reports if report.kind}) > 1:
         told = [*map(without_fields, told)]  # as `Agreement` counts them then
-    most, _ = count_votes(answer for answer in told if answer != NEVER)
+    most = max(Counter(answer for answer in told if answer != NEVER).values(), default=0)
     return most + len(electorate.voters) - len(told) >= electorate.majority
 
 
