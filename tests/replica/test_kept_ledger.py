@@ -254,7 +254,7 @@ def test_digests_that_left_out_other_fields_say_nothing_of_the_fields(file: Path
     ledger.keep(1)
     after = opened(file, kind=b"other" + bytes(11))
     assert held(after) == (1, (b"\1" * 2 + bytes(6) + b"\1" * 8) * 2), "a peer may have counted the second"
-    assert (after.agreed_at_start, after.forgotten_until) == (1, 0)
+    assert (after.agreed_at_start, after.forgotten_until) == (1, None)
 
 
 @pytest.mark.parametrize(("ignored", "may_lead_elsewhere"), [("Set-Cookie", False), ("Location", True)])

@@ -127,7 +127,16 @@ async def test_fields_that_still_count_are_compared_anew_when_others_are_ignored
     created = {me: Outcome(201, b"Location: /%d\r\n" % me, b"") for me in (ONE, TWO)}
     await with_other_fields(three, created, created)
     assert [view.agreement.agreed for view in three.views.values()] == [0, 0, 0]
-    assert [view.wrong.at for view in three.views.values()] == [1, 1, 0], "a `contract` service has to answer anew"
+    assert [view.first_weakened for view in three.views.values()] == [1, 1, 0]
+    assert not three.views[ONE].agreement.remembers(1), "a report would deny the vote that it gave before"
+
+
+async def test_a_copy_that_can_not_give_its_old_answer_under_other_fields_waits_for_a_ruling(tmp_path: Path) -> None:
+    """It has no vote, so nobody sees a split, and there would be no letter to drop."""
+    three = Three(tmp_path, 1)
+    await with_other_fields(three, {ONE: Outcome(200, b"", b"one")}, {ONE: Outcome(200, b"", b"other")})
+    assert three.troubles[ONE]
+    assert three.views[ONE].rulings.awaits_ruling(1)
 
 
 @pytest.mark.parametrize("full", [False, True])

@@ -66,6 +66,18 @@ async def test_a_contract_service_that_is_far_enough_needs_no_restore(contract: 
     await again.close()
 
 
+@pytest.mark.parametrize("can_be_emptied", [True, False])
+async def test_a_contract_service_answers_anew_what_was_not_agreed_under_other_fields(
+    contract: Copy, tmp_path: Path, can_be_emptied: bool
+) -> None:
+    again = await next_life(contract, tmp_path)
+    again.majority.first_weakened, again.recovery.starter.can_be_emptied = 15, lambda: can_be_emptied
+    again.run()
+    await again.ready(15)
+    assert again.keeper.puts == can_be_emptied
+    await again.close()
+
+
 async def test_a_contract_service_goes_on_from_a_snapshot_that_is_only_slots_without_commands_ahead(
     tmp_path: Path,
 ) -> None:

@@ -232,7 +232,7 @@ def is_weakened(digest: bytes) -> bool:
 
 def completes(ours: bytes, kept: bytes) -> bool:
     """Say whether this copy's answer is the vote that it still owes for the one which it has `kept`."""
-    return ours != UNKNOWN and (kept == UNKNOWN or (is_weakened(kept) and matches(ours, kept)))
+    return ours != kept and (kept == UNKNOWN or (is_weakened(kept) and matches(ours, kept)))
 
 
 def _location_of(digest: bytes) -> bytes:

@@ -259,6 +259,7 @@ class KeptLedger(Ledger):
             super().put(self.first, weakened(self.run(self.first, self.agreed_at_start)))
             for index in self._not_agreed(has_compared_fields):  # a peer may have counted them, and told its client
                 super().put(index, weakened(self.get(index)))
+                self.forgotten_until = None  # so the next answer there is not reported as the only one ever
         self._weakened = deque(self._not_agreed(is_weakened))
 
     def _not_agreed(self, fits: Callable[[bytes], bool]) -> list[Index]:

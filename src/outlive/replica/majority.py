@@ -36,6 +36,7 @@ from outlive.replica.answers import (
     differing_part,
     is_failure,
     is_undone,
+    is_weakened,
     may_be_transient,
     status_of,
 )
@@ -196,8 +197,8 @@ class Majority:
         """Rebuilds have not helped this copy, and it has not been ready since."""
         self.first_left_out = read_memo(directory / _LEFT_OUT, Index) or 0
         """By a replay here, in any life: later snapshots hold what came of that. Only the operator clears it."""
-        if weakened := ledger.first_weakened(self.agreement.agreed):
-            self.wrong.set(weakened)  # a `contract` service would not answer it again
+        self.first_weakened = ledger.first_weakened(self.agreement.agreed)
+        """The first success from before a change of the ignored fields that was not agreed when this sidecar began."""
         self.agreement.on_agreed = self._on_agreed
         self.agreement.on_wrong_answer = self._on_wrong_answer
         self.agreement.on_split = self._on_split
@@ -438,6 +439,8 @@ class Majority:
         if agreed in (UNKNOWN, NOT_EXECUTED):
             self.on_rebuild(Trouble(index, FORGOTTEN if agreed == UNKNOWN else SET_ASIDE))
             return
+        if index > self.agreement.agreed and is_weakened(agreed):
+            self.rulings.report(index, "operator")  # it has no vote there, and would be rebuilt for ever
         answered = self.answered(index)
         command = None if answered is None or answered.command.is_note else answered.command
         parts = {} if answered is None or command is None else self.digest_of.parts(answered.outcome)

@@ -139,6 +139,7 @@ class Starter:
         if self._restorer is None and (base := self._ordering.base.index):
             what = f"the log begins after command {base}, with a snapshot, and no driver is there to put that back"
             raise Misuse(what, 'set snapshot.driver, or state = "directory", as before')
+        self._mark_if_weakened()
         snapshot = None if self._restorer is None else await self._restorer.newest()
         self.began_with = 0 if snapshot is None else snapshot.index
         if self._mode == "contract" and self._majority.wrong.at != HALF_BUILT:
@@ -213,6 +214,12 @@ class Starter:
         while not (holds() or self.overtaken.is_set()):
             await asyncio.sleep(limits.SWEEP_SECONDS)
         return holds()
+
+    def _mark_if_weakened(self) -> None:
+        """Only a rebuild has a `contract` service answer anew. One that can't be emptied would stay down for that."""
+        first, self._majority.first_weakened = self._majority.first_weakened, 0
+        if first and self.can_be_emptied():
+            self._majority.wrong.set(first)
 
     def _mark_if_ahead(self, last: Index, barrier: Slot) -> None:
         """No copy has executed more than a later barrier tells. It would be believed once the log had grown so far."""

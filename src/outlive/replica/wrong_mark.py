@@ -13,7 +13,7 @@ sidecar.
     it may have got one whose answer no peer can tell any more      the same, by `Agreement._ask`
     a failure of its own can't reach the disk                       `Majority._prepare_for_crash`
     such a failure is dropped by a rescue                           `forget_lost_answers`
-    other `ignored_fields` leave a success of its own uncompared    `Majority.__init__`
+    other `ignored_fields` leave a success of its own uncompared    `Starter._mark_if_weakened`
     it tells an index that the log has not reached                  `Starter._mark_if_ahead`
     a rebuild begins, in any mode: `HALF_BUILT`                     `Starter._rebuild`
     its files are moved away while it is stopped: `HALF_BUILT`      `ops/version.py`
