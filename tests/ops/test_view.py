@@ -106,7 +106,7 @@ def test_what_an_operator_has_to_see_to() -> None:
     halted = READY | {"writes_refused": "The copies differ: body", "dead_letters": 2, "blocking_letter": 5}
     assert view.troubles([halted, halted | {"name": "r2", "undecided": 7}, DOWN]) == [
         "writes are refused: The copies differ: body",
-        "r2 can't go on: command 7 is undecided",
+        f"r2 can't go on: command 7 is undecided, and requests may wait for it - {view.UNDECIDED_HINT}",
         f"dead letters: 2, see `outlive deadletter list`; {way_out}",
     ]
     assert view.AFTER_KEEP_LOG not in view.troubles([halted | {"replays_other_version": True}]), "no old answer differs"
@@ -295,6 +295,7 @@ def test_a_difference_that_drills_keep_finding_is_told() -> None:
 
 def test_the_copy_that_answers_all_reads_is_named() -> None:
     assert view.troubles([READY, READY | {"name": "r2", "answers_all_reads": True}]) == [view.ONE_READER % "r2"]
+    assert view.ONE_READER % "r1" not in view.troubles([READY | {"answers_all_reads": True, "undecided": 7}])
 
 
 def test_a_warning_from_before_the_start_is_not_repeated() -> None:

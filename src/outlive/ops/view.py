@@ -94,6 +94,7 @@ LEFT_OUT = (
     " docs/mishaps.md"
 )
 ONE_READER = "%s answers all reads meanwhile; to see what another copy holds, ask its app port (`outlive ps`)"
+UNDECIDED_HINT = "a copy that is away or behind may settle it; else see `outlive deadletter list`"
 NO_DRILL = "no replica has finished a restore drill since its last start: one begins after two new snapshots"
 NOBODY_RESTORED = "no copy serves: if a new version can't take the old one's state, run the old one again"
 NOBODY_EXECUTES = "the service is not up at any replica: if that lasts, the leader's log says why"
@@ -178,7 +179,7 @@ def _obstacle(row: Row, rows: Sequence[Row]) -> str:
     """A command that was answered must not be called undecided: that invites the drop which takes it back."""
     index = row["undecided"]
     if not row.get("ends_later"):
-        return f"command {index} is undecided"
+        return f"command {index} is undecided, and requests may wait for it - {UNDECIDED_HINT}"
     if row.get("had_failed"):
         way_out = f"mend it, and add --keep-log, or `outlive deadletter drop --force {index}`"
         return f"command {index} ends the service now, and had failed with a 5xx when it was first executed; {way_out}"
@@ -224,7 +225,7 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     """What an operator has to see to, each in a line."""
     refused = {row["writes_refused"]: None for row in rows if row.get("writes_refused")}
     lines = [f"writes are refused: {why}" for why in refused]
-    lines += [ONE_READER % row["name"] for row in rows if row.get("answers_all_reads")]
+    lines += [ONE_READER % row["name"] for row in rows if row.get("answers_all_reads") and not row.get("undecided")]
     may_be_new_code = any(row.get("replays_other_version") and row.get("copies_differ") for row in rows)
     if refused and may_be_new_code and not snapshots_may_lack_state(rows):
         lines.append(AFTER_KEEP_LOG)

@@ -94,6 +94,7 @@ async def connect(
     """Return a new connection to the service, or how that failed: nothing was sent.
 
     The listen queue of a busy service may be full. It is tried again as long as the caller `may_wait`.
+    While this process has no descriptor left, it is tried again without an end.
     """
     loop = asyncio.get_running_loop()
     while True:

@@ -49,7 +49,7 @@ NO_QUORUM = problem(
 READ_TIMEOUT = problem(
     504,
     "read_timeout",
-    "The service did not answer in time, or this replica did not reach the state asked for",
+    "The service did not answer in time, or this replica did not reach an agreed state that is new enough",
     "try again, or ask another replica; a read changes nothing. An answer without an end is carried by --files alone",
     retryable=True,
     retry_after=1,

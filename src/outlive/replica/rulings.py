@@ -316,7 +316,7 @@ class Rulings:
         answer = self._agreement.given(index) or NEVER
         if index <= self._agreement.agreed or index in self._mine:
             return
-        if answer == UNKNOWN:  # it has told peers that it stored the command, so it can't say "never"
+        if answer == UNKNOWN:  # it has lost its answer, but peers may have counted it, so it can't say "never"
             if cause != "differs":
                 self._cannot_report.add(index)
             return
@@ -565,7 +565,7 @@ class Rulings:
 
 
 STAYS_AWAY = "this copy stays away until a peer has taken its next snapshot"
-OPERATOR_HINT = "too few replicas know whether it was answered; see `outlive deadletter list`"
+OPERATOR_HINT = "too few copies can tell its answer, or theirs differ and one is away; see `outlive deadletter list`"
 
 
 def _may_be_answered(electorate: Electorate, reports: Collection[Report]) -> bool:
