@@ -24,7 +24,7 @@ from outlive.replica.majority import Majority, MajorityOptions, Trouble
 from outlive.replica.notes import Report, Resume, SetAside
 from outlive.replica.sessions import SessionTable
 from outlive.replica.stand_in import Nobody
-from outlive.types import Outcome, ReplicaId
+from outlive.types import Membership, Outcome, ReplicaId
 
 LOADING = Outcome(503, b"", b"loading")
 
@@ -129,6 +129,18 @@ async def test_fields_that_still_count_are_compared_anew_when_others_are_ignored
     assert [view.agreement.agreed for view in three.views.values()] == [0, 0, 0]
     assert [view.first_weakened for view in three.views.values()] == [1, 1, 0]
     assert not three.views[ONE].agreement.remembers(1), "a report would deny the vote that it gave before"
+
+
+async def test_an_old_answer_that_is_no_vote_still_keeps_later_voters_from_another(tmp_path: Path) -> None:
+    """Replica 1 may have counted it, and told its client, before it was lost."""
+    three = Three(tmp_path, 1)
+    for epoch, voters in enumerate(((TWO, THREE), (THREE,)), 1):
+        addresses = tuple((voter, f"127.0.0.1:{voter}") for voter in voters)
+        three.log.append(Membership(epoch, voters, (), addresses, THREE, (ONE, TWO, THREE)[epoch - 1 :]).batch())
+    await with_other_fields(three, {TWO: Outcome(200, b"", b"")}, {})
+    three.answer(THREE, 1, status=500)
+    await until(lambda: three.views[TWO].agreement.peers_answers(1) or three.views[THREE].agreement.agreed)
+    assert three.views[THREE].agreement.agreed == 0
 
 
 async def test_a_copy_that_can_not_give_its_old_answer_under_other_fields_waits_for_a_ruling(tmp_path: Path) -> None:

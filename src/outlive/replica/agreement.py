@@ -483,10 +483,11 @@ class Agreement:
         """
         heard = {self._me, *filter(self._peers.is_here, self._peers)}
         away = {*self._ahead.electorate.voters} - heard
-        reported = self.reported(index)
+        given = {replica: peer.once_given(index) for replica, peer in self._peers.items()}
+        given[self._me], reported = self._ledger.run(index, index), self.reported(index)
         for electorate in self._ahead.electorates_since(index):
             voters = [voter for voter in electorate.voters if reported.get(voter) != NEVER]
-            told = {voter: self._told_by(voter, index, index) or reported.get(voter, b"") for voter in voters}
+            told = {voter: given.get(voter) or reported.get(voter, b"") for voter in voters}
             may_yet_tell = any(not told[voter] for voter in away & told.keys())
             if may_have_other_majority(told.values(), digest, electorate.majority, may_yet_tell=may_yet_tell):
                 return True
@@ -507,7 +508,7 @@ class Agreement:
 
     def _told_by(self, voter: ReplicaId, first: Index, last: Index) -> bytes:
         if voter == self._me:
-            return self._ledger.run(first, min(last, self._ledger.may_tell(self.agreed)))
+            return self._ledger.run(first, min(last, self._ledger.last_vote(self.agreed)))
         return self._peers[voter].digests(first, last) if voter in self._peers else b""
 
     def _report_if_split(self, index: Index, told: dict[ReplicaId, bytes], *, missing: int) -> None:

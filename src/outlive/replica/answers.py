@@ -230,6 +230,15 @@ def is_weakened(digest: bytes) -> bool:
     return has_compared_fields(digest) and _lacks_fields(digest)
 
 
+def count_until_weakened(digests: bytes) -> int:
+    """Return how many digests come before the first that `is_weakened`."""
+    starts = range(0, len(digests), DIGEST_BYTES)
+    if 0 not in digests[_REQUEST.start :: DIGEST_BYTES]:
+        return len(starts)  # as nearly always, and this is asked for each message
+    suspects = (start for start in starts if digests.startswith(_NO_REQUEST, start + _REQUEST.start))
+    return next((at for at in suspects if is_weakened(digests[at : at + DIGEST_BYTES])), len(digests)) // DIGEST_BYTES
+
+
 def completes(ours: bytes, kept: bytes) -> bool:
     """Say whether this copy's answer is the vote that it still owes for the one which it has `kept`."""
     return ours != kept and (kept == UNKNOWN or (is_weakened(kept) and matches(ours, kept)))

@@ -127,8 +127,12 @@ class KeptLedger(Ledger):
         return weakened[0] if weakened else 0
 
     def may_tell(self, agreed: Index) -> Index:
-        """Return the last answer that may count. While a 5xx is on its way to the disk, only agreed answers do."""
-        return agreed if self.urgent else (self.first_weakened(agreed) or self.last + 1) - 1
+        """Return the last answer that peers may hear. While a 5xx is on its way to the disk, that is an agreed one."""
+        return agreed if self.urgent else self.last
+
+    def last_vote(self, agreed: Index) -> Index:
+        """Return the last answer that may count."""
+        return min(self.may_tell(agreed), (self.first_weakened(agreed) or self.last + 1) - 1)
 
     def contradicts(self, other: KeptLedger) -> bool:
         """Say whether two stopped replicas have agreed on answers to different requests."""

@@ -15,6 +15,7 @@ from outlive.replica.answers import (
     UNKNOWN,
     Ledger,
     count_until_set_aside,
+    count_until_weakened,
     first_unheard_error,
     matching_count,
     of_other_requests,
@@ -75,7 +76,12 @@ class Peer:
     def __init__(self, message: Answers, heard_at: float, *, same_kind: bool) -> None:
         self.same_kind = same_kind
         """It leaves out the same fields; else no field is compared, or a mistake in one list would stop all writes."""
-        self.told = Ledger(message.first, message.digests if same_kind else without_fields(message.digests))
+        agreed = (message.agreed + 1 - message.first) * DIGEST_BYTES
+        end = agreed + count_until_weakened(message.digests[agreed:]) * DIGEST_BYTES
+        votes = message.digests[:end]
+        self.told = Ledger(message.first, votes if same_kind else without_fields(votes))
+        self._old = Ledger(self.told.last + 1, message.digests[end:])
+        """What it had answered before the ignored fields were changed, and has yet to answer anew. It is no vote."""
         self.agreed = message.agreed
         self.has_other_log = False
         """What was agreed there answered other requests. That can't be unless more disks fail than may."""
@@ -86,6 +92,10 @@ class Peer:
     def digests(self, first: Index, last: Index) -> bytes:
         """Return what it told from `first` on; nothing if that begins later."""
         return self.told.run(first, last) if self.told.first <= first else b""
+
+    def once_given(self, index: Index) -> bytes:
+        """Return its answer to a command, whether that is a vote or not; nothing if it has told none."""
+        return self._old.run(index, index) if self._old.first <= index else self.digests(index, index)
 
     def ignore_after(self, index: Index) -> None:
         """Take it to know nothing after `index`: it is neither asked for that, nor believed that it is gone."""
