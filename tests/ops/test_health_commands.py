@@ -6,11 +6,13 @@ import json
 import socket
 from pathlib import Path
 
+import pytest
 from tests.e2e.harness import Clusters
 from tests.free_ports import free_port
 from tests.ops.conftest import Outlive
 
 from outlive.ops import health_commands
+from outlive.ops.rundir import NO_RUN
 
 
 def test_before_a_start_each_problem_has_a_hint(outlive: Outlive) -> None:
@@ -39,6 +41,13 @@ def test_a_run_is_awaited_and_checked(outlive: Outlive, home: Path) -> None:
         outlive("resume", "r1", *at)
     finally:
         clusters.stop()
+
+
+def test_nobody_waits_for_a_run_that_has_ended(outlive: Outlive, monkeypatch: pytest.MonkeyPatch) -> None:
+    seen = [NO_RUN, NO_RUN, "the run is only starting", NO_RUN]
+    monkeypatch.setattr(health_commands, "_missing", lambda *_: seen.pop(0))
+    assert "error: the run has ended" in outlive("wait").err
+    assert not seen
 
 
 def test_who_waits_is_told_why_a_service_does_not_come_up() -> None:

@@ -18,6 +18,7 @@ from outlive.ops import checks, client, view
 from outlive.ops.checks import Finding, finding
 from outlive.ops.hosts.others import Others
 from outlive.ops.options import Admin, Color, DataDir, Format, Listener, ProjectFile, Tls, listener, settings
+from outlive.ops.rundir import NO_RUN
 from outlive.replica.letters import LACKS_STATE_HINT
 
 PAUSE_SECONDS = 0.5
@@ -58,6 +59,8 @@ def wait(
     while missing := _missing(condition, data_dir, admin, tls):
         if time.monotonic() > deadline:
             raise NetworkRefused(f"not {condition} after {timeout:g} s: {missing}", "see `outlive doctor`")
+        if missing.startswith(NO_RUN) and said not in ("", missing):
+            raise NetworkRefused("the run has ended", "its own output says why")
         if missing != said:
             print(f"waiting: {missing}", file=sys.stderr)
             said = missing

@@ -59,6 +59,7 @@ Trust = Literal["log", "snapshot"]
 CLUSTER_NAME = "cluster.json"
 KILL_SECONDS_MAX = 2.0
 STARTING_HINT = "try again once it has printed its addresses; the check of a snapshot may take a while"
+NO_RUN = "no run is going on"
 THEIR_VERSION = "the version that took them"
 
 
@@ -389,7 +390,7 @@ class RunDirectory:
         if requests := requests_at_stake(replicas):
             bare, replace = [one.name for one in replicas if not one.snapshot()], ""
             if 0 < len(bare) < len(replicas):
-                change += f", {' and '.join(bare)} has no sound snapshot"
+                change += f", there is no sound snapshot at {' and '.join(bare)}"
                 replace = f"; if {bare[0]} does not come up for that, run `outlive members replace {bare[0]}` first"
             left = self._left_by(cluster, version.digest)
             rollback = (
@@ -517,7 +518,7 @@ class RunDirectory:
         hint = "start one with `outlive run`, or name its --data-dir; on a server, go to /etc/outlive/NAME"
         if held := next((path for path in self.path.glob("before-*") if RunDirectory(path).is_held()), None):
             hint = f"an earlier version runs: add --data-dir {held}"
-        raise NetworkRefused(f"no run is going on - {self.path}", hint)
+        raise NetworkRefused(f"{NO_RUN} - {self.path}", hint)
 
     def is_starting(self) -> bool:
         """Whether a supervisor lives here that can't be asked anything yet."""
