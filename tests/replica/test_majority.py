@@ -143,6 +143,13 @@ async def test_an_old_answer_that_is_no_vote_still_keeps_later_voters_from_anoth
     assert three.views[THREE].agreement.agreed == 0
 
 
+async def test_a_failure_while_it_loads_does_not_cost_a_copy_the_vote_that_it_owes(tmp_path: Path) -> None:
+    three = Three(tmp_path, 1)
+    await with_other_fields(three, {ONE: Outcome(200, b"", b"")}, {ONE: Outcome(500, b"", b"")})
+    assert [trouble.transient for trouble in three.troubles[ONE]] == [True]
+    assert not three.views[ONE].rulings.awaits_ruling(1)
+
+
 async def test_a_copy_that_can_not_give_its_old_answer_under_other_fields_waits_for_a_ruling(tmp_path: Path) -> None:
     """It has no vote, so nobody sees a split, and there would be no letter to drop."""
     three = Three(tmp_path, 1)

@@ -301,8 +301,9 @@ class Majority:
             self._prepare_for_crash(index, digest)
 
     def _is_in_doubt(self, index: Index, digest: bytes) -> bool:
-        """Say whether a command fails now that may have succeeded just before a power cut."""
-        return is_failure(digest) and self.agreement.may_have_forgotten(index)
+        """Say whether a command fails now that may have succeeded just before a power cut, or under other fields."""
+        is_owed = index == self._ledger.first_weakened(self.agreement.agreed)
+        return is_failure(digest) and (is_owed or self.agreement.may_have_forgotten(index))
 
     def _warn_of_possible_loss(self, index: Index, command: Command, outcome: Outcome, digest: bytes) -> None:
         """Name a command that fails or is redirected now, if its first answer is not known any more."""
