@@ -75,3 +75,7 @@ class NetworkRefused(Misuse):
     """An address can't be listened on or reached."""
 
     exit_code = 5
+
+
+class NoRun(NetworkRefused):
+    """No run holds the data directory."""

@@ -159,6 +159,16 @@ def test_a_slow_check_is_given_up_early_only_at_a_restart_of_a_version_that_has_
     assert not replica.misread("one", ()).found
 
 
+def test_a_check_that_takes_long_says_how_far_it_is(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cross_check, "PROGRESS_SECONDS", 0.01)
+    notes: list[str] = []
+    cross_check.check_snapshots(
+        [left(tmp_path)], "one", RunConfig(snapshot=SnapshotConfig(ignore=["POST /like"])), notes.append
+    )
+    assert notes[1:] == sorted({*notes[1:]}), "each start is told of once"
+    assert cross_check.PROGRESS.format(3) in notes
+
+
 def test_a_version_that_no_longer_comes_up_is_not_waited_for_longer_than_a_start_may_take(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,7 +12,7 @@ from tests.free_ports import free_port
 from tests.ops.conftest import Outlive
 
 from outlive.ops import health_commands
-from outlive.ops.rundir import NO_RUN
+from outlive.ops.rundir import RunDirectory
 
 
 def test_before_a_start_each_problem_has_a_hint(outlive: Outlive) -> None:
@@ -43,11 +43,14 @@ def test_a_run_is_awaited_and_checked(outlive: Outlive, home: Path) -> None:
         clusters.stop()
 
 
-def test_nobody_waits_for_a_run_that_has_ended(outlive: Outlive, monkeypatch: pytest.MonkeyPatch) -> None:
-    seen = [NO_RUN, NO_RUN, "the run is only starting", NO_RUN]
-    monkeypatch.setattr(health_commands, "_missing", lambda *_: seen.pop(0))
-    assert "error: the run has ended" in outlive("wait").err
-    assert not seen
+def test_nobody_waits_for_a_run_that_has_ended(
+    outlive: Outlive, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    directory = RunDirectory(tmp_path / "data")
+    between_looks = [lambda: None, directory.claim, directory.release]
+    monkeypatch.setattr("outlive.ops.health_commands.time.sleep", lambda _: between_looks.pop(0)())
+    assert "error: the run has ended" in outlive("wait", "--data-dir", str(directory.path)).err
+    assert not between_looks
 
 
 def test_who_waits_is_told_why_a_service_does_not_come_up() -> None:

@@ -64,6 +64,14 @@ def test_a_copy_that_is_behind_gets_only_a_snapshot_that_has_passed(left: Left) 
     assert left.resume("passed") == [2, 2, 2]
 
 
+def test_a_deploy_that_is_refused_anyway_waits_for_no_check(left: Left, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(resumption, "check_snapshots", lambda *_, **__: pytest.fail("it was checked"))
+    run, changed = RunConfig(snapshot=SnapshotConfig(driver="http")), Version(["two"], {})
+    cluster = resumption.Resumption(run, left.directory, print, None).prepare(left.cluster, changed, keep_log=False)
+    with pytest.raises(IdentityRefused, match="answered writes could vanish"):
+        left.directory.admit(cluster, changed)
+
+
 def test_a_snapshot_is_trusted_even_if_the_check_can_tell_nothing(left: Left) -> None:
     assert left.resume("unclear", "snapshot") == [2, 2, 2]
     assert [replica.log_start() for replica in left.replicas] == [2, 2, 2]

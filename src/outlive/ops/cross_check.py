@@ -9,6 +9,7 @@ A version that takes over the log by `--keep-log` is checked too, before it is p
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -29,6 +30,8 @@ SECONDS_MAX = 30.0
 """So long a restart waits for the check if the log starts at a tried snapshot. Then it goes on with a warning."""
 UNTRIED_SECONDS_MAX = 300.0
 """The same for a deploy, or if it does not. A service that starts slowly would otherwise never be checked."""
+PROGRESS_SECONDS = 10.0
+PROGRESS = "the check is at start {} of the service; it takes up to 7 as a rule, and more if it finds a difference"
 STILL_CHECKING = (
     "still checking, for up to {:g} s in all: what the export forgets would be lost"
     " - to go on without the check, press Ctrl-C and set snapshot.drill = false for one run"
@@ -171,6 +174,7 @@ async def _perform(replica: Stopped, config: SidecarConfig, seconds: float, note
     home = replica.directory / JOB
     if seconds > SECONDS_MAX:
         asyncio.get_running_loop().call_later(SECONDS_MAX, note, STILL_CHECKING.format(seconds))
+    telling = asyncio.create_task(_tell_progress(home / drill.STARTS, note))
     try:
         remove_tree(home)
         (home / WORK).mkdir(parents=True)
@@ -181,4 +185,16 @@ async def _perform(replica: Stopped, config: SidecarConfig, seconds: float, note
     except TimeoutError:
         return DrillReport("unclear", f"that takes more than {seconds:g} s")
     finally:
+        telling.cancel()
         remove_tree(home)
+
+
+async def _tell_progress(tally: Path, note: Callable[[str], None]) -> None:
+    """Nobody is served meanwhile, and a silent check looks like one that hangs."""
+    told = 0
+    while True:
+        await asyncio.sleep(PROGRESS_SECONDS)
+        with contextlib.suppress(FileNotFoundError):  # the first start is still to come
+            if (starts := (await asyncio.to_thread(tally.stat)).st_size) > told:
+                told = starts
+                note(PROGRESS.format(starts))

@@ -34,6 +34,8 @@ from outlive.strict_toml import dump
 Job = Literal["drill", "read-back", "cross-check"]
 """What a stand-in is started for. Each job has a directory of that name beside the replica's log."""
 SETTINGS, REPORT = "stand-in.toml", "report.json"
+STARTS = "starts"
+"""In a cross-check, this file grows by a byte at each start of the service. The run tells its user how far it is."""
 _BEFORE_A_PORT = "|".join(
     (
         r"(?:localhost|127\.\d+\.\d+\.\d+|0\.0\.0\.0|\[::1?\]|HOST\}?|(?<![\w.\]-])(?<!\w\")):",  # this machine

@@ -13,12 +13,11 @@ import msgspec
 import typer
 
 from outlive.config import RunConfig
-from outlive.errors import Misuse, NetworkRefused
+from outlive.errors import Misuse, NetworkRefused, NoRun
 from outlive.ops import checks, client, view
 from outlive.ops.checks import Finding, finding
 from outlive.ops.hosts.others import Others
 from outlive.ops.options import Admin, Color, DataDir, Format, Listener, ProjectFile, Tls, listener, settings
-from outlive.ops.rundir import NO_RUN
 from outlive.replica.letters import LACKS_STATE_HINT
 
 PAUSE_SECONDS = 0.5
@@ -56,11 +55,9 @@ def wait(
 ) -> None:
     """Wait until every replica is ready, and say meanwhile what is missing."""
     deadline, said = time.monotonic() + timeout, ""
-    while missing := _missing(condition, data_dir, admin, tls):
+    while missing := _missing(condition, data_dir, admin, tls, said):
         if time.monotonic() > deadline:
             raise NetworkRefused(f"not {condition} after {timeout:g} s: {missing}", "see `outlive doctor`")
-        if missing.startswith(NO_RUN) and said not in ("", missing):
-            raise NetworkRefused("the run has ended", "its own output says why")
         if missing != said:
             print(f"waiting: {missing}", file=sys.stderr)
             said = missing
@@ -111,10 +108,13 @@ def _cluster(at: Listener) -> dict[str, Any]:
     return answer if "replicas" in answer else {"replicas": [answer]}
 
 
-def _missing(state: str, data_dir: Path | None, admin: str | None, tls: Path | None) -> str:
+def _missing(state: str, data_dir: Path | None, admin: str | None, tls: Path | None, before: str) -> str:
+    """Say what keeps the replicas from `state`. Raises NetworkRefused if no waiting helps, given what did `before`."""
     try:
         rows = _cluster(listener(data_dir, admin, tls))["replicas"]
     except NetworkRefused as error:
+        if isinstance(error, NoRun) and before not in ("", error.what):
+            raise NetworkRefused("the run has ended", "its own output says why") from error
         return error.what
     late = [row for row in rows if row["state"] != state]
     if gone := [row for row in late if row.get("refused_to_start") or row.get("lost_directory")]:

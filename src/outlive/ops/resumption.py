@@ -8,7 +8,7 @@ for all copies: one that started elsewhere would part from the others. The steps
     a `contract` copy last ran an earlier version    it gets the present code, and is rebuilt if that differs
     most replicas contradict the log of one          it will not start, nor get a snapshot; a deploy is refused
     --trust log                                      the snapshots are put aside, as far as all logs reach back
-    there are drills                                 the last snapshot is cross-checked
+    there are drills                                 the last snapshot is cross-checked, unless no deploy can rest on it
     --trust snapshot                                 all get it, and the logs are cut there; refused if it is in doubt
     else, it is not what the log leads to            the run is refused
     else, it is in doubt, and the service changed    that version's are put aside: nobody could check them later
@@ -40,6 +40,7 @@ from outlive.ops.version import (
     mark_outvoted,
     newest_snapshot,
     overwritten,
+    requests_at_stake,
     share_agreed_snapshot,
     startable,
     where_parted,
@@ -178,6 +179,8 @@ class Resumption:
     def _check(self, cluster: ClusterInfo, *, is_deploy: bool) -> str:
         """Return the result of the cross-check; empty if there was nothing to check."""
         replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
+        if is_deploy and requests_at_stake(replicas):
+            return ""  # `RunDirectory.admit` refuses that whatever a check finds, so nobody has to wait for one
         report = check_snapshots(startable(replicas), last, self._run, self._note, drops_log=is_deploy)
         self.unchecked = unchecked(report)
         if report is not None and report.result == "unlike_log" and self._trust != "snapshot":

@@ -30,7 +30,7 @@ import psutil
 
 from outlive import limits
 from outlive.durable import fsync_path, remove_tree, replace_file, walk
-from outlive.errors import Broken, IdentityRefused, Misuse, NetworkRefused, StorageBroken
+from outlive.errors import Broken, IdentityRefused, Misuse, NetworkRefused, NoRun, StorageBroken
 from outlive.ops.version import (
     Stopped,
     Version,
@@ -59,7 +59,6 @@ Trust = Literal["log", "snapshot"]
 CLUSTER_NAME = "cluster.json"
 KILL_SECONDS_MAX = 2.0
 STARTING_HINT = "try again once it has printed its addresses; the check of a snapshot may take a while"
-NO_RUN = "no run is going on"
 THEIR_VERSION = "the version that took them"
 
 
@@ -518,7 +517,7 @@ class RunDirectory:
         hint = "start one with `outlive run`, or name its --data-dir; on a server, go to /etc/outlive/NAME"
         if held := next((path for path in self.path.glob("before-*") if RunDirectory(path).is_held()), None):
             hint = f"an earlier version runs: add --data-dir {held}"
-        raise NetworkRefused(f"{NO_RUN} - {self.path}", hint)
+        raise NoRun(f"no run is going on - {self.path}", hint)
 
     def is_starting(self) -> bool:
         """Whether a supervisor lives here that can't be asked anything yet."""

@@ -27,7 +27,7 @@ from outlive.addresses import split_address
 from outlive.config import SidecarConfig, load_sidecar
 from outlive.errors import OutliveError
 from outlive.ops import compose
-from outlive.ops.drill import REPORT, SETTINGS, Job
+from outlive.ops.drill import REPORT, SETTINGS, STARTS, Job
 from outlive.ops.mounts import show_home
 from outlive.ops.rundir import CLUSTER_NAME
 from outlive.ops.version import Stopped
@@ -89,6 +89,7 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path, living: Sequ
     if job == "read-back":
         return await _read_back(stand_in, given[0], config, work)
     if job == "cross-check":
+        stand_in.on_start = lambda: _count_start(work.with_name(STARTS))
         replica = Stopped(work.parents[1], compose.identity(config))
         return await _cross_checked(stand_in, given, replica, config)
     end, start = given  # newest first
@@ -97,6 +98,11 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path, living: Sequ
     if config.app.home is None and (path := living_path(work.parents[2], data)):
         return DrillReport("failed", LEADS_TO_LIVING % path)
     return await carry_out(stand_in, start, end, entries, copied_errors(work))
+
+
+def _count_start(tally: Path) -> None:
+    with tally.open("ab") as file:
+        file.write(b"|")
 
 
 async def _read_back(stand_in: StandIn, given: Snapshot, config: SidecarConfig, work: Path) -> DrillReport:

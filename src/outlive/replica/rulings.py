@@ -266,7 +266,7 @@ class Rulings:
         return self._is_my_turn(index) or self._agreement.is_peer_past(index)
 
     def is_in_question(self, index: Index) -> bool:
-        """Say whether a command is a suspect, or has a disputed answer. Then it has to go to the service alone."""
+        """Say whether a command is a suspect, or `awaits_ruling`. Then it has to go to the service alone."""
         return index in self._suspects or self.awaits_ruling(index)
 
     def awaits_ruling(self, index: Index) -> bool:

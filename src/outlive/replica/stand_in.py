@@ -156,6 +156,8 @@ class StandIn:
         ignored: Sequence[str] = (),
         homes: re.Pattern[bytes] | None = None,
     ) -> None:
+        self.on_start: Callable[[], None] = lambda: None
+        """Is told of each start that a replay asks for. Those take most of the time."""
         self._home = home
         self._service = service
         self._driver = driver
@@ -268,6 +270,7 @@ class StandIn:
         recovery = Recovery(mode, self._service, past, applier, lane, pool, restorer)
         recovery.starter.may_share_state = is_contract
         self._service.reset_backoff()  # the stand-in before this one has not crashed
+        self.on_start()
         running = asyncio.create_task(recovery.run())
         try:
             for stop in restarts:
@@ -293,6 +296,7 @@ class StandIn:
         stretch = applier.stretch
         await asyncio.to_thread(take_state, self._driver, store, like, applier.facts(), applier.sessions.dump())
         self._service.reset_backoff()  # this is no crash, and ever longer pauses would use up the time of the check
+        self.on_start()
         starter.begin_again()
         while applier.stretch == stretch:
             await asyncio.sleep(limits.TICK_SECONDS)
