@@ -58,6 +58,11 @@ def test_who_waits_is_told_why_a_service_does_not_come_up() -> None:
     assert health_commands._why_late(row) == "does not come up: it has ended with exit code 1"
 
 
+def test_who_waits_is_told_of_a_restore_that_failed() -> None:
+    row = {"name": "r2", "state": "starting", "log_kept_why": "PUT /snapshot is answered with 500"}
+    assert health_commands._why_late(row).endswith("has failed: PUT /snapshot is answered with 500")
+
+
 def test_the_doctor_says_why_a_replica_is_rebuilt() -> None:
     row = {"name": "r2", "state": "down", "why_rebuilt": "command 2 (POST /items): body"}
     assert health_commands._state_of(row).hint == row["why_rebuilt"]

@@ -31,7 +31,7 @@ from outlive.replica.difference import (
     gravest_differences,
     likely_cause,
 )
-from outlive.replica.drill_verdict import not_taken_back
+from outlive.replica.drill_verdict import not_taken_back, what_happens
 from outlive.replica.drivers import DirectoryDriver
 from outlive.replica.place import Place
 from outlive.storage.snapshots import Snapshot, SnapshotStore
@@ -471,8 +471,18 @@ def test_a_field_that_is_added_to_every_item_hides_no_other_change(tmp_path: Pat
     given = made(store, 1, json.dumps({"items": [{"name": "Zoë"}] + [{}] * count, "next": 7}).encode())
     back = made(store, 2, json.dumps({"items": [{"name": "Zo"}] + [{"done": False}] * count, "next": 1}).encode())
     first, *more = gravest_differences(given, back, tmp_path, ())
-    told = "changes /items/0/name; changes /next; adds /items/1/done, and at least 1999 more ("
+    told = "changes /items/0/name; changes /next; adds /items/1/done and at least 1999 like it ("
     assert told in not_taken_back(first, more=more).why
+
+
+def test_a_count_stands_beside_the_kind_of_place_that_it_counts(tmp_path: Path) -> None:
+    store, added = SnapshotStore(tmp_path, CLUSTER), dict.fromkeys("abcdef", 1)
+    given = made(store, 1, json.dumps({"items": [{"likes": 1}] * 3}).encode())
+    back = made(store, 2, json.dumps({"items": [{"likes": 0}] * 3, **added}).encode())
+    told = what_happens(gravest_differences(given, back, tmp_path, ()))
+    assert (
+        told == "changes /items/0/likes and at least 2 like it; adds /a; adds /b; adds /c; adds /d; and at least 2 more"
+    )
 
 
 @pytest.mark.parametrize(("one", "other", "differs"), [(b"{1}", b"{2}", True), (b"", bytes(4096), False)])

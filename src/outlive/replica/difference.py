@@ -176,13 +176,14 @@ def gravest_differences(one: Snapshot, other: Snapshot, room: Path, ignored: Seq
 
 
 def summary(places: Sequence[Difference], describe: Callable[[Difference], str]) -> str:
-    """Name the first few places that are unlike each other, and count the rest."""
-    kinds: dict[str, Difference] = {}
+    """Name the first few places that are unlike each other, each with a count of those like it; then count the rest."""
+    kinds: dict[str, list[Difference]] = {}
     for place in places:
-        kinds.setdefault(place.pattern, place)
+        kinds.setdefault(place.pattern, []).append(place)
     named = [*kinds.values()][: 1 + OTHERS_NAMED_MAX]
-    more = f", and at least {unnamed} more" if (unnamed := len(places) - len(named)) else ""
-    return "; ".join(map(describe, named)) + more
+    parts = [describe(first) + (f" and at least {len(more)} like it" if more else "") for first, *more in named]
+    unnamed = len(places) - sum(map(len, named))
+    return "; ".join([*parts, f"and at least {unnamed} more"] if unnamed else parts)
 
 
 # --- files -----------------------------------------------------------------------------------------------------------
