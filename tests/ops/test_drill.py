@@ -26,6 +26,7 @@ from outlive.config import AppConfig, SidecarConfig, SnapshotConfig, load_sideca
 from outlive.ops import drill, ports
 from outlive.ops.rundir import CLUSTER_NAME
 from outlive.ops.stand_in import homes, living_path
+from outlive.replica import processes
 from outlive.replica.difference import Difference
 from outlive.replica.drill import WORK
 from outlive.replica.drill_verdict import INCOMPLETE, DrillReport
@@ -218,10 +219,13 @@ async def test_it_stands_back_and_ends_with_its_task(tmp_path: Path) -> None:
     await until(asleep)
     running = family()
     assert {standing(process) for process in running} == {(5, "1000", "5")}
+    groups = {Path(f"/proc/{process.pid}/cgroup").read_text().split("/")[-1].strip() for process in running}
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
     assert not any(process.is_running() for process in running)
+    if parent := processes._own_group():
+        assert not groups & {group.name for group in parent.glob("outlive-*")}
 
 
 def standing(process: psutil.Process) -> tuple[int, str, str]:

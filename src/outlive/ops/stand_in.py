@@ -35,6 +35,7 @@ from outlive.replica.cross_check import check_successor, cross_check
 from outlive.replica.difference import gravest_differences
 from outlive.replica.drill import WORK, copied_errors, copied_log
 from outlive.replica.drill_verdict import DrillReport, carry_out, not_taken_back, what_happens
+from outlive.replica.processes import kill_leftovers
 from outlive.replica.read_back import GIVEN_BACK, check_migration
 from outlive.replica.stand_in import StandIn
 from outlive.storage.snapshots import Snapshot, SnapshotStore
@@ -67,6 +68,7 @@ def main(job: Job, home: Path, *living: str) -> None:
     try:
         report = asyncio.run(_carried_out(job, config, home / WORK, living))
     except asyncio.CancelledError:  # the service is ended by now; an exit code would count as a failed drill
+        kill_leftovers(home)  # this removes its control group, as only an exit in good order would
         signal.raise_signal(signal.SIGTERM)
         raise
     (home / REPORT).write_bytes(msgspec.json.encode(report))
