@@ -23,7 +23,8 @@ MARK = b"\0outlive\0"
 """The head of a note. No request can have it, nor its empty method."""
 FOR_EVER: Index = 1 << 62
 NEVER = b""
-"""In a report, in place of a digest: the copy gave no answer, and promises to give none unless a majority has."""
+"""In a report, in place of a digest: the copy gave no answer, and promises to give none unless a majority has.
+Elsewhere the same empty value only means that no answer is known, which is no promise."""
 
 Cause = Literal["ended", "silent", "differs", "operator", "ends later", "alone"]
 """Why there is a dead letter.
