@@ -219,13 +219,17 @@ async def test_it_stands_back_and_ends_with_its_task(tmp_path: Path) -> None:
     await until(asleep)
     running = family()
     assert {standing(process) for process in running} == {(5, "1000", "5")}
-    groups = {Path(f"/proc/{process.pid}/cgroup").read_text().split("/")[-1].strip() for process in running}
+    groups = {*map(control_group, running)}
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
     assert not any(process.is_running() for process in running)
     if parent := processes._own_group():
         assert not groups & {group.name for group in parent.glob("outlive-*")}
+
+
+def control_group(process: psutil.Process) -> str:
+    return Path(f"/proc/{process.pid}/cgroup").read_text().rpartition("/")[2].strip()
 
 
 def standing(process: psutil.Process) -> tuple[int, str, str]:

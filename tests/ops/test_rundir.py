@@ -490,6 +490,7 @@ def test_the_way_back_leads_past_a_version_that_never_came_up(tmp_path: Path, th
     assert not directory.kept_earlier
     directory.admit(cluster, Version([third], {}))
     assert (directory.kept, directory.kept_earlier) == (tmp_path / "before-2", named and tmp_path / named)
+    assert directory.is_rollback == (third == "one")
 
 
 def test_a_rollback_that_is_refused_is_told_of_its_own_ways_out(tmp_path: Path) -> None:

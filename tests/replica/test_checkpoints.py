@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from structlog.testing import capture_logs
 from tests.replica.copies import Copy, Mesh, bodies
 from tests.replica.parts import Request, batch_of, call, command, no_room, until
+from tests.storage.made import made
 
 from outlive import limits
 from outlive.errors import Misbehaviour
@@ -363,8 +364,16 @@ async def test_it_is_said_if_the_time_for_the_last_one_runs_out(copy: Copy) -> N
         await copy.ready(last)
         await copy.has_snapshot(10)
         with capture_logs() as logs:
-            copy.checkpoints.give_up_last()
+            copy.checkpoints.give_up_last(last)
         assert [one["event"] for one in logs] == said
+
+
+async def test_no_last_one_is_missed_if_the_service_only_fails_to_restore_it(copy: Copy) -> None:
+    made(copy.store, 10, b"[]")
+    copy.store.doubt(copy.store.held[0])
+    with capture_logs() as logs:
+        copy.checkpoints.give_up_last(10)
+    assert not logs
 
 
 async def test_the_last_one_waits_while_the_log_grows(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -223,7 +223,10 @@ async def test_a_read_back_that_breaks_off_once_is_tried_again(copy: Copy, monke
     assert (copy.keeper.bodies(), copy.restorer.failure, copy.restorer.unconfirmed) == ([b"3"], "", "")
 
 
-async def test_a_service_that_refuses_all_there_is_gets_it_until_it_takes_it(copy: Copy) -> None:
+async def test_a_service_that_refuses_all_there_is_gets_it_until_it_takes_it(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "RESTORES_MAX", 1)  # a restore that fails is none of those
     copy.run()
     copy.deliver(*range(1, 13))
     await copy.has_snapshot(10)

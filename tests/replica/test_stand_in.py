@@ -13,6 +13,7 @@ from outlive import limits
 from outlive.replica import calls
 from outlive.replica.drill_verdict import DrillReport, carry_out
 from outlive.replica.drivers import HttpDriver
+from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.majority import MajorityOptions
 from outlive.replica.notes import SetAside, note_command
 from outlive.replica.service import Prepare
@@ -25,6 +26,17 @@ async def test_nothing_is_executed_between_two_snapshots_of_one_index(drilled: D
     start = drilled.snapshot(START, [1, 2, 3])
     assert await carry_out(drilled.stand_in(drilled.work), start, start, drilled.log(), {}) == DrillReport("passed")
     assert drilled.process.lives == [[], []]
+
+
+async def test_a_replay_that_is_over_writes_nothing_more(drilled: Drilled, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "ANSWERS_BEAT_SECONDS", 0)
+    monkeypatch.setattr(limits, "ANSWERS_SYNC_SECONDS", 0)
+    await drilled.stand_in(drilled.work).carry_on(drilled.snapshot(START, [1, 2, 3]))
+    marks: list[int] = []
+    monkeypatch.setattr(KeptLedger, "mark", lambda _, agreed: marks.append(agreed))
+    for _ in range(3):
+        await asyncio.sleep(0)
+    assert not marks
 
 
 async def test_a_command_that_is_set_aside_behind_the_end_is_passed_over(drilled: Drilled) -> None:

@@ -88,7 +88,7 @@ class ByRequests:
                 await self._copy.rest()
         except TimeoutError:
             if self._copy.checkpoints is not None:
-                self._copy.checkpoints.give_up_last()
+                self._copy.checkpoints.give_up_last(self._ordering.last_index)
 
     async def close(self) -> None:
         """Cut what is left."""

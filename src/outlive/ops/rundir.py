@@ -120,6 +120,8 @@ class RunDirectory:
         """Where the log and the snapshots of the version before are, if this run has exchanged it."""
         self.kept_earlier: Path | None = None
         """The same for the last version that took writes, if the one before took none: it may never have come up."""
+        self.is_rollback = False
+        """That exchange has brought back the version of the last snapshot."""
         self.warnings: list[str] = []
         """What the operator should check after that exchange."""
         self._lock: IO[bytes] | None = None
@@ -300,6 +302,7 @@ class RunDirectory:
             self._refuse_if_unmigrated(cluster, version)
             if (earlier := self._earlier_version(cluster)) not in (None, version.digest):
                 self.kept_earlier = self._left_by(cluster, earlier)
+            self.is_rollback = earlier == version.digest
             self._close_log(cluster, ignored)
         elif cluster.versions and not cluster.files:
             self._keep_log(cluster, ignored, contract=contract)

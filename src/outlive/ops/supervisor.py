@@ -150,7 +150,9 @@ class Supervisor:
         if cluster.left_at is not None:
             lacks = f"whatever was written in {directory.path.parent} since, or in another before-N"
             note(f"this data was left at a deploy, and lacks {lacks}")
-        if directory.kept is not None:
+        if directory.is_rollback:
+            note("this version goes on from its own last snapshot; the one in between took no write")
+        elif directory.kept is not None:
             note(f"another version goes on; the one before can be run with --data-dir {directory.kept}")
         if directory.kept_earlier is not None:
             note(f"that one took no write; the last that did can be run with --data-dir {directory.kept_earlier}")

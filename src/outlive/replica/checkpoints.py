@@ -188,9 +188,9 @@ class Checkpoints:
         if self.has_snapshot_at(applied):
             log.info("the last snapshot was taken after all writes", index=applied)
 
-    def give_up_last(self) -> None:
-        """Learn that the time for the last one has run out."""
-        if not self.has_snapshot_at(self._applier.applied):
+    def give_up_last(self, end: Index) -> None:
+        """Learn that the time for the last one has run out, and that the log has this `end`."""
+        if self._store.last_index != end:
             log.warning("no last snapshot was taken in time", hint="a deploy needs one; `--keep-log` does not")
 
     def has_snapshot_at(self, index: Index | None) -> bool:

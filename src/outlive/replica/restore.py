@@ -245,8 +245,7 @@ class Restorer:
         if snapshot.manifest.driver != self._driver.name:
             raise RestoreFailed(f"the snapshot was taken by driver {snapshot.manifest.driver!r}: set that one")
         _refuse_if_put_aside(snapshot)
-        self._restores[snapshot.hash] += 1
-        if self._restores[snapshot.hash] > limits.RESTORES_MAX:
+        if self._restores[snapshot.hash] >= limits.RESTORES_MAX:
             del self._restores[snapshot.hash]
             self._store.doubt(snapshot)
             what = f"snapshot {snapshot.index} was restored {limits.RESTORES_MAX} times, and the copy never got ready"
@@ -260,6 +259,7 @@ class Restorer:
             self._give_up(snapshot, str(error))
             raise
         self._restored = snapshot
+        self._restores[snapshot.hash] += 1
         seconds = round(loop.time() - started_at, 3)
         log.info("service restored", index=snapshot.index, bytes=snapshot.service_size, seconds=seconds)
 

@@ -289,6 +289,7 @@ class StandIn:
         finally:
             running.cancel()
             await asyncio.gather(running, return_exceptions=True)
+            majority.close()  # or its timers would go on writing, also while the process ends
             await asyncio.gather(lane.close(), pool.close())
 
     async def _restart(self, store: SnapshotStore, applier: Applier, starter: Starter, like: Snapshot) -> None:
