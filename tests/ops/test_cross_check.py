@@ -165,8 +165,7 @@ def test_a_check_that_takes_long_says_how_far_it_is(tmp_path: Path, monkeypatch:
     cross_check.check_snapshots(
         [left(tmp_path)], "one", RunConfig(snapshot=SnapshotConfig(ignore=["POST /like"])), notes.append
     )
-    assert notes[1:] == sorted({*notes[1:]}), "each start is told of once"
-    assert cross_check.PROGRESS.format(3) in notes
+    assert {*map(cross_check.PROGRESS.format, (1, 2, 3))} <= {*notes}
 
 
 def test_a_version_that_no_longer_comes_up_is_not_waited_for_longer_than_a_start_may_take(

@@ -31,7 +31,7 @@ SECONDS_MAX = 30.0
 UNTRIED_SECONDS_MAX = 300.0
 """The same for a deploy, or if it does not. A service that starts slowly would otherwise never be checked."""
 PROGRESS_SECONDS = 10.0
-PROGRESS = "the check is at start {} of the service; it takes up to 7 as a rule, and more if it finds a difference"
+PROGRESS = "the check is at start {} of the service; it takes up to 7, or more if it has to look twice"
 STILL_CHECKING = (
     "still checking, for up to {:g} s in all: what the export forgets would be lost"
     " - to go on without the check, press Ctrl-C and set snapshot.drill = false for one run"
@@ -191,10 +191,7 @@ async def _perform(replica: Stopped, config: SidecarConfig, seconds: float, note
 
 async def _tell_progress(tally: Path, note: Callable[[str], None]) -> None:
     """Nobody is served meanwhile, and a silent check looks like one that hangs."""
-    told = 0
     while True:
         await asyncio.sleep(PROGRESS_SECONDS)
         with contextlib.suppress(FileNotFoundError):  # the first start is still to come
-            if (starts := (await asyncio.to_thread(tally.stat)).st_size) > told:
-                told = starts
-                note(PROGRESS.format(starts))
+            note(PROGRESS.format((await asyncio.to_thread(tally.stat)).st_size))

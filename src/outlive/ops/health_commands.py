@@ -125,7 +125,7 @@ def _missing(state: str, data_dir: Path | None, admin: str | None, tls: Path | N
 def _why_late(row: view.Row) -> str:
     if why := row.get("why_not_up"):
         return f"does not come up: {why.partition(' - ')[0]}"  # `status` has the hint
-    if row["state"] == "starting" and (why := row.get("log_kept_why")):
+    if row["state"] == "starting" and not row.get("progress") and (why := row.get("log_kept_why")):
         return f"is starting after a restore or a drill has failed: {why}"
     return row.get("progress") or f"is {row['state']}"
 
