@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 import itertools
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from outlive.replica import answers
 from outlive.replica.answers import (
     DIGEST_BYTES,
     NOT_EXECUTED,
     UNKNOWN,
     AnswerDigest,
     Ledger,
+    count_until_weakened,
     differing_part,
     excused,
+    is_weakened,
     matching_count,
     of_other_requests,
+    only_location,
     to_request,
     told_by_majority,
     without_fields,
@@ -42,6 +47,28 @@ def answer(status: int = 201, head: bytes = HEAD, body: bytes = b"{}") -> Outcom
 def test_noise_is_left_out(noise: bytes) -> None:
     digest_of = AnswerDigest()
     assert digest_of(answer(head=noise + b"\r\n" + HEAD)) == digest_of(answer())
+
+
+@pytest.mark.parametrize("request_id", [bytes(16), b"a" * 16], ids=["zero", "other"])
+@pytest.mark.parametrize("status", [201, 303])
+def test_a_hash_that_is_zero_does_not_pass_for_a_part_that_is_left_out(
+    monkeypatch: pytest.MonkeyPatch, status: int, request_id: bytes
+) -> None:
+    """A client can search for a key and a `Location` that have such hashes. Its write would never be agreed."""
+
+    def unlucky(text: bytes, *, digest_size: int) -> SimpleNamespace:
+        return SimpleNamespace(digest=lambda: (b"\0" if b"/notes/1" in text else b"x") * digest_size)
+
+    monkeypatch.setattr(answers, "blake2b", unlucky)
+    digest, other = (
+        to_request(request_id, AnswerDigest()(answer(status, head))) for head in (HEAD, b"Location: /\r\n")
+    )
+    assert not is_weakened(digest)
+    assert count_until_weakened(digest) == 1
+    assert not matching_count(digest, other)
+    assert status == 201 or not matching_count(only_location(digest), other)
+    assert of_other_requests(digest, to_request(b"b" * 16, digest))
+    assert Ledger(1, digest).last_answer_to([request_id], 0) == 1
 
 
 def test_when_a_cookie_expires_is_left_out() -> None:

@@ -16,7 +16,10 @@ error all but the status. A success that is `broken_off` has the service's statu
     404         0194     a1b2      0000 0000   0000...
     500         01f4     0000      0000 0000   0000...
 
-A digest may tell less than that. Then it agrees with all that are the same in what it tells:
+Zeros stand for a part that is left out, so `_nonzero` keeps them out of the short hashes. A client could otherwise
+search for a key and a field with such hashes, and the answer to its write would never count as a vote.
+
+A digest may tell less than all that. Then it agrees with all that are the same in what it tells:
 
     it has               made by            for
     no fields            `without_fields`   copies that ignore different fields
@@ -67,7 +70,7 @@ _NO_FIELDS = bytes(2 + _FIELDS_BYTES)
 """Tells nothing of the request either."""
 _STATUS, _REQUEST, _FIELDS, _BODY = slice(0, 2), slice(2, 4), slice(4, 8), slice(8, DIGEST_BYTES)
 _LOCATION, _ANY_LOCATION = slice(4, 6), bytes(2)
-FORMAT = b"v6: "
+FORMAT = b"v7: "
 """Starts each `AnswerDigest.kind`. Raise it whenever fields are hashed another way."""
 
 UNKNOWN = bytes(DIGEST_BYTES)
@@ -146,13 +149,14 @@ class AnswerDigest:
             # Only fields of one name have an order that means something (RFC 9110 §5.3).
             fields = sorted(self._meant(head), key=lambda field: field[0].lower())
             meant = self._shared(b"\n".join(line for _, line in fields))
-            known = self._heads[head] = blake2b(meant, digest_size=_FIELDS_BYTES).digest(), len(meant)
+            hashed = blake2b(meant, digest_size=_FIELDS_BYTES).digest()
+            known = self._heads[head] = hashed[:2] + _nonzero(hashed[2:]), len(meant)  # a redirect keeps only those
         return known
 
     def _location(self, head: bytes) -> bytes:
         """A form that is refused may differ from one that is saved in nothing else."""
         line = next((line for name, line in self._meant(head) if name.lower() == "location"), None)
-        return _ANY_LOCATION if line is None else blake2b(self._shared(line), digest_size=len(_ANY_LOCATION)).digest()
+        return _ANY_LOCATION if line is None else _nonzero(blake2b(self._shared(line), digest_size=2).digest())
 
     def parts(self, outcome: Outcome) -> dict[str, bytes]:
         """Return a short hash of each part of an answer that counts, by its name, to find out which one differs."""
@@ -179,7 +183,12 @@ class AnswerDigest:
 
 def to_request(request_id: bytes, digest: bytes) -> bytes:
     """Return the digest of an answer to the request with this id."""
-    return digest if digest >= _SERVER_ERROR else digest[_STATUS] + request_id[:2] + digest[_FIELDS.start :]
+    return digest if digest >= _SERVER_ERROR else digest[_STATUS] + _nonzero(request_id) + digest[_FIELDS.start :]
+
+
+def _nonzero(hashed: bytes) -> bytes:
+    """Return the first two bytes, but never two zeros."""
+    return hashed[:2] if hashed[0] or hashed[1] else b"\0\1"
 
 
 def differing_part(one: bytes, other: bytes, parts: Iterable[str]) -> str:
@@ -473,7 +482,7 @@ class Ledger:
         for index, request_id in enumerate(request_ids, after + 1):
             digest = self.get(index)
             request = digest[_REQUEST]
-            if request not in (_NO_REQUEST, request_id[:2]):
+            if request not in (_NO_REQUEST, _nonzero(request_id)):
                 break
             if request != _NO_REQUEST or is_failure(digest):
                 last = index
