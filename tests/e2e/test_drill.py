@@ -69,7 +69,7 @@ class Noted:
 
     def drop_command(self, hint: str) -> tuple[str | Path, ...]:
         """Return the command line that drops the letter which a refusal names."""
-        (index,) = re.findall(r"deadletter drop (\d+)", hint)
+        (index,) = re.findall(r"deadletter drop (?:--force )?(\d+)", hint)
         return sys.executable, "-m", "outlive", "deadletter", "drop", index, "--data-dir", self.cluster.data_dir
 
     def texts(self) -> list[list[str]]:

@@ -112,7 +112,7 @@ def test_what_an_operator_has_to_see_to() -> None:
     assert view.AFTER_KEEP_LOG not in view.troubles([halted | {"replays_other_version": True}]), "no old answer differs"
     changed = {"replays_other_version": True, "copies_differ": True}
     assert (view.troubles([halted | changed])[1], view.troubles([READY | changed])) == (view.AFTER_KEEP_LOG, [])
-    assert way_out not in view.troubles([halted | {"snapshots_suspected": True}])[-1]
+    assert view.troubles([halted | {"snapshots_suspected": True}])[-1].endswith(view.FORCED_DROP_HINT % 5)
     assert view.troubles([READY | {"dead_letters": 1}]) == ["dead letters: 1, see `outlive deadletter list`"]
     assert "copies have parted" in view.troubles([READY | {"parted": 1}])[0]
     stopped = DOWN | {"state": "stopped"}

@@ -12,7 +12,7 @@ from outlive import limits
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applied, Applier
 from outlive.replica.halts import Ruling
-from outlive.replica.letters import blames_snapshot, letter, refusal_for
+from outlive.replica.letters import AFTER_A_RESTORE, AFTER_AN_OMISSION, blames_snapshot, letter, refusal_for
 from outlive.replica.notes import Cause
 from outlive.replica.upstream import Upstream
 from outlive.types import Command
@@ -62,6 +62,12 @@ def test_writes_are_refused_by_naming_the_request_whose_answers_differ(differing
     assert likely in told["hint"]
     assert "outlive deadletter drop 7" in told["hint"]
     assert "if a new version began this, go back to the old one" in told["hint"]
+
+
+@pytest.mark.parametrize("why", [AFTER_A_RESTORE, AFTER_AN_OMISSION])
+def test_a_drop_that_has_to_be_forced_is_named_so(why: str) -> None:
+    answer = refusal_for(letter(7, payment(), "differs", f"the body{why}"))
+    assert "`outlive deadletter drop --force 7`" in json.loads(answer.body)["hint"]
 
 
 def test_a_long_path_does_not_cost_the_stored_refusal_its_code() -> None:

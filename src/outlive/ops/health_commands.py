@@ -155,12 +155,12 @@ def _way_out(trouble: str, rows: list[view.Row]) -> str:
 def _living(run: RunConfig, at: Listener) -> list[Finding]:
     rows = _cluster(at)["replicas"]
     found = [*map(_state_of, rows)]
-    # A trouble that names a command has its own way out.
+    # A trouble that names a command has its own way out, and so has a doubt with a hint.
     found += [
         Finding("cluster", "failure", one, "" if "`outlive " in one else _way_out(one, rows))
         for one in view.troubles(rows)
     ]
-    found += [Finding("cluster", "warning", doubt, "look into it now") for doubt in view.doubts(rows)]
+    found += [Finding("cluster", "warning", one, "" if " - " in one else "look into it") for one in view.doubts(rows)]
     if not any("seat" in row for row in rows):
         return [*found, *checks.of_machine(run)]
     for row in client.ask(f"{at.url}/cluster/checks", seconds=GATHER_SECONDS_MAX, tls=at.tls)["replicas"]:

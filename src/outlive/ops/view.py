@@ -107,6 +107,7 @@ _PLAIN_WIDTH = 10_000
 _NO_COLOUR = re.compile(r"\x1b(?!\[[0-9;]{0,99}m)(?:\[[0-?]*+[ -/]*+[@-~]?|\][^\x07\x1b]*+|\\|\(.)?")
 """Any other escape code. Rich takes seconds for many that don't end, and raises at a colour of thousands of digits."""
 DROP_HINT = "; once the cause is mended, `outlive deadletter drop %s` lets writes go on, or says what that would lose"
+FORCED_DROP_HINT = "; only once the export is mended or ruled out comes `outlive deadletter drop --force %s`"
 FOREIGN = (
     "%s in the data directory is not Outlive's: if the service writes there by `..`, no rebuild resets that, and copies"
     " part - have it write below its working directory, and remove that at each replica"
@@ -245,9 +246,9 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     if {(row["state"], bool(row.get("log_kept_why"))) for row in rows} == {("starting", True)}:
         lines.append(NOBODY_RESTORED)
     count = max((row.get("dead_letters") or 0 for row in rows), default=0)
-    may_drop = refused and not snapshots_may_lack_state(rows)  # else the drop would end the only right state
+    hint = FORCED_DROP_HINT if snapshots_may_lack_state(rows) else DROP_HINT  # a drop may end the only right state
     blocking = next(filter(None, (row.get("blocking_letter") for row in rows)), "INDEX")
-    way_out = DROP_HINT % blocking if may_drop else ""
+    way_out = hint % blocking if refused else ""
     return [*lines, f"dead letters: {count}, see `outlive deadletter list`{way_out}"] if count else lines
 
 

@@ -109,9 +109,9 @@ def blames_snapshot(why: str) -> bool:
 
 def _way_out(halt: Letter) -> str:
     if blames_snapshot(halt.differing):
-        return f"{LACKS_STATE_HINT}; then comes `outlive deadletter drop {halt.index}`"
+        return f"{LACKS_STATE_HINT}; then comes `outlive deadletter drop --force {halt.index}`"
     if AFTER_AN_OMISSION in halt.differing:
-        return f"{OMISSION_HINT}; then comes `outlive deadletter drop {halt.index}`"
+        return f"{OMISSION_HINT}; then comes `outlive deadletter drop --force {halt.index}`"
     likely = _LIKELY.get(halt.differing.split(",")[0].lower(), "clocks, random numbers or ids made by each copy")
     if halt.differing.startswith("status "):  # "status 200, not 401": a copy differs from what was agreed
         likely = "changed code, state that a snapshot lacks, a clock, or a fault (see the logs)"
