@@ -6,11 +6,13 @@ import os
 import random
 import shutil
 import signal
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
+import msgspec
 import pytest
 from tests.e2e.harness import Client, Cluster, Clusters, PersistentClient, add, eventually
 from tests.faults.damage import flip, places
@@ -20,7 +22,7 @@ from tests.faults.load import Load
 from tests.faults.network import run
 from tests.faults.strace import COMMIT, FAILS, FULL, KILLS, sabotage, slowed
 
-from outlive.config import Consensus
+from outlive.config import Consensus, SidecarConfig
 from outlive.errors import IdentityRefused, StorageBroken
 from outlive.storage.environment import DATA_NAME
 from outlive.storage.identity import STORE_NAME
@@ -151,6 +153,47 @@ def test_a_disk_set_back_unseen_parts_no_copies_in_silence(tmp_path: Path, conse
         for number in ended:
             assert lab.exit_code(number) == StorageBroken.exit_code
             assert "another log than this one" in lab.log(number)
+        assert not lab.troubles()
+
+
+class ContractLab(Lab):
+    """Its service keeps notes in a database of its own."""
+
+    def config(self, number: int) -> SidecarConfig:
+        config, stored = super().config(number), [sys.executable, "tests/e2e/apps/stored.py"]
+        app = msgspec.structs.replace(config.app, command=stored, state_dir=str(self.home(number) / "app"))
+        return msgspec.structs.replace(config, app=app, state="contract")
+
+    def post(self, number: int, path: str = "/notes") -> int:
+        with PersistentClient([self.url(number)]) as client:
+            return client.write(path, b"a note").status
+
+
+@pytest.mark.parametrize(("failures", "why"), [(0, "this log lacks the request"), (1, "another log than this one")])
+def test_a_failed_request_in_the_place_of_a_lost_write_does_not_hide_it(
+    tmp_path: Path, failures: int, why: str
+) -> None:
+    """A 5xx names no request, and a `contract` copy does not answer the write again.
+
+    Replica 1 does not know that its last slot was chosen. So its log keeps the write only if `failures` came after it.
+    """
+    with closing(ContractLab(tmp_path)) as lab, lab.up():
+        assert lab.post(2) == 200
+        lab.kill(3, 2)
+        old = shutil.copytree(lab.home(2), tmp_path / "old")
+        lab.start(2)
+        lab.ready(1, 2)
+        assert [lab.post(1), *(lab.post(1, "/fail") for _ in range(failures))] == [200, *[500] * failures]
+        lab.kill(1, 2)
+        shutil.rmtree(lab.home(2))
+        old.rename(lab.home(2))
+        lab.start(2, 3)
+        lab.ready(2, 3)
+        assert [lab.post(3, path) for path in ["/fail"] * 2 + ["/notes"] * 10] == [500] * 2 + [200] * 10
+        lab.start(1)
+        for number in eventually(lambda: {1, 3} - set(lab.running()), 30, "one of the two sides ends"):
+            assert lab.exit_code(number) == StorageBroken.exit_code
+            assert why in lab.log(number)
         assert not lab.troubles()
 
 

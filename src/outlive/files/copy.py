@@ -9,10 +9,8 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from outlive import limits
 from outlive.addresses import split_address
 from outlive.durable import remove_tree
-from outlive.errors import LogsDiffer
 from outlive.files.catch_up import CatchUp, reach
 from outlive.files.door import Door
 from outlive.files.errands import Errands
@@ -24,9 +22,9 @@ from outlive.files.keyed_gate import KeyedGate
 from outlive.files.mirror import MIRROR_NAME, Mirror
 from outlive.files.sums import Comparison
 from outlive.ordering import Ordering
-from outlive.replica.histories import Histories
+from outlive.replica.histories import Logs
 from outlive.replica.notes import Electorate
-from outlive.replica.other_log import outvoted, refuse_if_outvoted
+from outlive.replica.other_log import refuse_if_outvoted
 from outlive.replica.processes import Processes
 from outlive.replica.service import Service
 from outlive.replica.transfer import Transfer
@@ -97,46 +95,26 @@ class FilesCopy:
         self._catch_up.check_image = self.executor.find_missed
         self._comparison = Comparison(options.me, ordering, mirror, lambda: self.executor.gate is not None)
         self.executor.confirm_image = self._comparison.confirm
-        self.histories = self._compare_logs(mesh, options)
-        self._history_channel = MeshChannel(mesh, Channel.HISTORY)
+        self.logs = self._compare_logs(mesh, options)
+        self._log_channel = MeshChannel(mesh, Channel.LOG)
         self._options = options
         self._passage = NOWHERE
         """To the gate of whoever executes the service, and that gate's address."""
 
-    def _compare_logs(self, mesh: Transport, options: FilesOptions) -> Histories:
+    def _compare_logs(self, mesh: Transport, options: FilesOptions) -> Logs:
         """Logs differ if disks were set back. Each side would pass over the other's updates, and both would answer."""
-        mirror, what = self.mirror, "most replicas have another log than this one, up to slot {}"
-        histories = Histories(
-            options.me,
-            lambda: Electorate(self._ordering.membership.voters),
-            lambda: range(1, mirror.point + 1),
-            lambda slot: outvoted(options.data / OUTVOTED, what.format(slot)),
-        )
-        mirror.on_slot = lambda: histories.record(mirror.point, mirror.history)
+        mirror, marker = self.mirror, options.data / OUTVOTED
+        logs = Logs(options.me, lambda: Electorate(self._ordering.membership.voters), self.transfer.live, marker)
+        mirror.on_slot = lambda: logs.record(mirror.point, mirror.history)
         mirror.on_slot()
-        mesh.subscribe(Channel.HISTORY, histories.on_message)
-        return histories
-
-    async def _end_if_split(self) -> None:
-        """Both sides end, and try again: only a replica that is away can tell whose log most have."""
-        await asyncio.sleep(limits.PEER_AWAY_SECONDS)  # until then a peer may just not have been heard yet
-        while not self._is_split():
-            await asyncio.sleep(limits.ANSWERS_BEAT_SECONDS)
-        raise LogsDiffer("a replica has another log than this one, and without it there is no majority")
-
-    def _is_split(self) -> bool:
-        """Say whether those who are there are a majority only together with a peer that has another log."""
-        electorate = Electorate(self._ordering.membership.voters)
-        here = {self._options.me, *self.transfer.live()} & {*electorate.voters}
-        others = here & self.histories.parted
-        # If most have another, `histories` ends this replica, and keeps it away.
-        return 0 < len(others) < electorate.majority and len(here - others) < electorate.majority
+        mesh.subscribe(Channel.LOG, logs.on_message)
+        return logs
 
     async def run(self) -> None:
         """Execute the service when it is this replica's turn, and keep the image; ends by being cancelled."""
         parts = (self.mirror, self.executor, self.transfer, self._catch_up, self._comparison)
         tasks = [asyncio.create_task(part.run()) for part in parts]
-        checks = self._first.check(), self.histories.run(self._history_channel), self._end_if_split()
+        checks = self._first.check(), self.logs.run(self._log_channel), self.logs.end_if_split()
         tasks += map(asyncio.create_task, checks)
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)

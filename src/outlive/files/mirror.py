@@ -17,7 +17,6 @@ import contextlib
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import TypeVar
-from zlib import crc32
 
 import msgspec
 
@@ -28,6 +27,7 @@ from outlive.files.entries import Comparing, Lead, Part, Update, entries_of
 from outlive.files.image import Image
 from outlive.files.reigns import Reign
 from outlive.ordering import Delivered, Ordering
+from outlive.replica.histories import EMPTY_LOG, extend_log_digest
 from outlive.types import NO_BASE, Base, Index, Membership, Slot
 
 T = TypeVar("T")
@@ -73,7 +73,7 @@ class Mirror:
         self._ordering = ordering
         self._directory = directory
         self._parts = directory / "parts"
-        self._origin = Position(NO_BASE, founders, history=bytes(4))
+        self._origin = Position(NO_BASE, founders, history=EMPTY_LOG)
         self._delivered = asyncio.Event()
         """Set when the log may hold more than was applied."""
         self.changing = asyncio.Lock()
@@ -177,7 +177,7 @@ class Mirror:
         # Together, and no sooner: others store the place, or compare with the image, while a thread changes it.
         self.reign, self.point = reign, delivered.point
         self.index = delivered.first_index + delivered.batch.size - 1
-        self.history = self.history and crc32(delivered.batch.payload, int.from_bytes(self.history)).to_bytes(4)
+        self.history = extend_log_digest(self.history, delivered.batch)
         self._note_storable()
         self.on_slot()
         self.on_progress()

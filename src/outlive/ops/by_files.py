@@ -147,7 +147,7 @@ class ByFiles:
             "applied": mirror.index,
             "confirmed": mirror.index,
             "digest": None,
-            "parted": len(self._copy.histories.parted),
+            "parted": len(self._copy.logs.parted),
             "log_kept": False,
             "lag": max(0, self._ordering.status().last_index - mirror.index),
             "state_mode": "files",

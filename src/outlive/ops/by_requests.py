@@ -113,7 +113,7 @@ class ByRequests:
             "applied": copy.applier.applied,
             "confirmed": copy.majority.agreement.confirmed,
             "digest": copy.applier.known_digest.hex() or None,
-            "parted": len(copy.majority.histories.parted),
+            "parted": len(copy.majority.histories.parted | copy.majority.logs.parted),
             "log_kept": bool(copy.snapshot_doubt),
             "log_kept_why": copy.snapshot_doubt,
             "lag": copy.recovery.lag,

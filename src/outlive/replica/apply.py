@@ -34,6 +34,7 @@ from outlive.protocols.problems import problem
 from outlive.replica.answers import UNKNOWN, to_request, without_fields
 from outlive.replica.calls import Answer, CallFailed
 from outlive.replica.halts import Ruling
+from outlive.replica.histories import EMPTY_LOG, extend_log_digest
 from outlive.replica.letters import Letter, letter, refusal_for
 from outlive.replica.majority import Majority
 from outlive.replica.notes import FOR_EVER, note_of
@@ -81,6 +82,7 @@ class End(msgspec.Struct, frozen=True, gc=False):
 
     point: Slot
     log_bytes: int
+    log_digest: bytes
     quiet: bool
     """The service is to be left alone then, for a snapshot."""
     membership: Membership | None
@@ -140,7 +142,7 @@ class Applier:
         It is never lowered, since every later replay may meet the same command."""
         self.stretch = 0
         """Grows with each stop and each new beginning: what was read off the service before may be another's now."""
-        self._origin = Facts(NO_BASE, founders, 0, ORIGIN, True, 0)
+        self._origin = Facts(NO_BASE, founders, 0, ORIGIN, True, 0, EMPTY_LOG)
         self._ordering = ordering
         self._lane = lane
         self.majority = majority
@@ -178,6 +180,7 @@ class Applier:
         self.membership = facts.membership
         """In force after `point`."""
         self.log_bytes = facts.log_bytes
+        self._log_digest = self._fetched_digest = facts.log_digest
         self.sessions = sessions
         self._todo: deque[Turn] = deque()
         self._fetched: Slot = facts.base.slot
@@ -189,6 +192,7 @@ class Applier:
         self.stretch += 1
         self.majority.restart(self.point, self.applied, self.membership, sessions)
         self.majority.histories.restart(self.applied, self.known_digest)
+        self.majority.logs.restart(self.point, self._log_digest)
 
     @property
     def known_digest(self) -> bytes:
@@ -199,7 +203,8 @@ class Applier:
         """Return what a snapshot has to tell of the present place, which must be the end of a batch."""
         base = self._ordering.base_at(self.point)
         assert base.index == self.applied, (base, self.applied)
-        return Facts(base, self.membership, self.time_ms, self.digest, self.digest_complete, self.log_bytes)
+        answers, log = (self.digest, self.digest_complete), (self.log_bytes, self._log_digest)
+        return Facts(base, self.membership, self.time_ms, *answers, *log)
 
     def lose(self) -> None:
         """The service is gone, and with it all it held: no read is due before it is back.
@@ -342,7 +347,8 @@ class Applier:
     def _end_of(self, point: Slot, batch: Batch) -> End:
         before = self._fetched_mark
         after = self._fetched_mark = Mark(before.commands + batch.size, before.log_bytes + len(batch.payload))
-        return End(point, after.log_bytes, self.due(before, after), Membership.of(batch))
+        self._fetched_digest = extend_log_digest(self._fetched_digest, batch)
+        return End(point, after.log_bytes, self._fetched_digest, self.due(before, after), Membership.of(batch))
 
     def _verdict_on(self, turn: Turn) -> Verdict:
         """Decide what is to be done about the command of a turn, given everything before it."""
@@ -449,7 +455,8 @@ class Applier:
 
     def _reach(self, end: End | None) -> None:
         if end is not None:
-            self.point, self.log_bytes = end.point, end.log_bytes
+            self.point, self.log_bytes, self._log_digest = end.point, end.log_bytes, end.log_digest
+            self.majority.logs.record(end.point, end.log_digest)
             if end.membership is not None and end.membership.follows(self.membership):
                 self.membership = end.membership
             self.on_progress()

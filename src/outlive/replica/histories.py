@@ -9,27 +9,34 @@ answers of their copy (`apply.extend_digest`), which snapshots carry along. One 
 
 Nothing is compared where copies are known to differ: `rulings` deal with that.
 
-By files, the digest chains the slots of the log itself (`files/mirror.py`), and an index here is a slot.
+`Logs` does the same with a digest that chains the slots of the log itself. By files that is the only history. By
+requests it covers what the other can't: a `contract` copy forgets its answers at each restart.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from pathlib import Path
 from typing import NamedTuple
+from zlib import crc32
 
 import msgspec
 import structlog
 
 from outlive import limits
-from outlive.errors import Misbehaviour, StorageBroken
+from outlive.errors import LogsDiffer, Misbehaviour, StorageBroken
 from outlive.replica.notes import Electorate
+from outlive.replica.other_log import outvoted
 from outlive.replica.peers import PeerChannel
-from outlive.types import Index, ReplicaId
+from outlive.types import Batch, Index, ReplicaId
 from outlive.wire import MessageCodec
 
 log = structlog.get_logger(room="replica")
+
+EMPTY_LOG = bytes(4)
+"""The digest of a log without slots."""
 
 
 class Link(NamedTuple):
@@ -157,3 +164,44 @@ class Histories:
         back = self._last - index
         digest = self._digests[-1 - back] if index in self._settled() and 0 <= back < len(self._digests) else b""
         return Link(index, digest) if digest else None
+
+
+class Logs(Histories):
+    """Compares the logs themselves; an index here is a slot. They differ only if disks were set back.
+
+    `live` returns the peers that are there. A replica that most contradict leaves the `marker`, which keeps it away.
+    """
+
+    def __init__(
+        self, me: ReplicaId, electorate: Callable[[], Electorate], live: Callable[[], Iterable[ReplicaId]], marker: Path
+    ) -> None:
+        what = "most replicas have another log than this one, up to slot {}"
+        super().__init__(me, electorate, self._known, lambda slot: outvoted(marker, what.format(slot)))
+        self._live = live
+
+    def _known(self) -> range:
+        return range(1, self._last + 1)
+
+    def is_in_doubt(self) -> bool:
+        """As for a history, and also if nobody can tell whose log most have."""
+        return super().is_in_doubt() or self._is_split()
+
+    async def end_if_split(self) -> None:
+        """Both sides end, and try again: only a replica that is away can tell whose log most have."""
+        await asyncio.sleep(limits.PEER_AWAY_SECONDS)  # until then a peer may just not have been heard yet
+        while not self._is_split():
+            await asyncio.sleep(limits.ANSWERS_BEAT_SECONDS)
+        raise LogsDiffer("a replica has another log than this one, and without it there is no majority")
+
+    def _is_split(self) -> bool:
+        """Say whether those who are there are a majority only together with a peer that has another log."""
+        electorate = self._electorate()
+        here = {self._me, *self._live()} & {*electorate.voters}
+        others = here & self.parted
+        # If most have another, `_compare` ends this replica, and keeps it away.
+        return 0 < len(others) < electorate.majority and len(here - others) < electorate.majority
+
+
+def extend_log_digest(digest: bytes, batch: Batch) -> bytes:
+    """Chain one more slot. An empty digest stays so: what came before is not known."""
+    return digest and crc32(batch.payload, int.from_bytes(digest)).to_bytes(len(EMPTY_LOG))

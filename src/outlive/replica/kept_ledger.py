@@ -34,15 +34,17 @@ from outlive.errors import StorageBroken
 from outlive.replica.answers import (
     DIGEST_BYTES,
     FORMAT,
+    UNKNOWN,
     Ledger,
     any_server_error,
     has_compared_fields,
     is_weakened,
     of_other_requests,
     only_location,
+    to_request,
     without_fields,
 )
-from outlive.replica.other_log import refuse_if_outvoted
+from outlive.replica.other_log import outvoted, refuse_if_outvoted
 from outlive.storage.page_cache import cache_id
 from outlive.types import Index
 
@@ -118,6 +120,15 @@ class KeptLedger(Ledger):
         """Drop what comes before and at `last`."""
         super().forget(last)
         self._anew = True
+
+    def refuse_other_request(self, index: Index, request_id: bytes) -> None:
+        """Raise LogsDiffer if the answer at `index` was to another request than the log has there.
+
+        A vote that this replica did not know to be chosen is overwritten by peers whose disks were set back. Comparing
+        answers would not show that: a 5xx names no request, and a `contract` copy does not answer again.
+        """
+        if index <= self.last and of_other_requests(self.get(index), to_request(request_id, UNKNOWN)):
+            raise outvoted(self.outvoted, f"this log lacks the request that was answered as command {index}")
 
     def first_weakened(self, agreed: Index) -> Index:
         """Return the first command after `agreed` that this copy has to answer anew before it has a vote; or 0."""

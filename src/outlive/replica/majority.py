@@ -41,7 +41,7 @@ from outlive.replica.answers import (
     status_of,
 )
 from outlive.replica.broken_off import broken_off
-from outlive.replica.histories import Histories
+from outlive.replica.histories import Histories, Logs
 from outlive.replica.kept_ledger import OUTVOTED, KeptLedger, cut_file, refuse_if_missing
 from outlive.replica.last_call import FILE_NAME as LAST_CALL
 from outlive.replica.last_call import LastCall, SentCommand
@@ -179,6 +179,7 @@ class Majority:
         self.agreement = Agreement(me, channel, self.ahead, now_ms, ledger, wait=options.wait)
         self.rulings = Rulings(me, ordering, self.ahead, self.agreement, directory / _REPORTS, new_id)
         self.histories = Histories(me, lambda: self.ahead.electorate, self._settled, _parted)
+        self.logs = Logs(me, lambda: self.ahead.electorate, channel.peers, ledger.outvoted)
         self._open: deque[Answered] = deque()
         """This copy's answers that are not agreed yet; none that came while it held ANSWERS_OPEN_MAX of them."""
         self.wrong = WrongMark(directory)
@@ -282,6 +283,7 @@ class Majority:
         `outcome` is what a client gets. `digest` has the service's own status: none if the command was not executed or
         its answer is forgotten, and a success where that broke off.
         """
+        self._ledger.refuse_other_request(index, command.request_id)
         if index == self.last_call.call.index:
             self.last_call.write(SentCommand())
         self._hold_until_agreed(Answered(index, command, outcome))

@@ -285,7 +285,8 @@ class Recovery:
         while True:
             while not await self._is_level():
                 pass
-            if self._majority.histories.is_in_doubt():  # or a copy that has parted would serve after each start
+            # Or a copy that has parted would serve after each start.
+            if self._majority.logs.is_in_doubt() or self._majority.histories.is_in_doubt():
                 await asyncio.sleep(limits.ANSWERS_BEAT_SECONDS)
                 continue
             self._rebuilds.reset()

@@ -121,8 +121,9 @@ class Copy:
             options.me, ordering, peers, options.answers, world.now_ms, new_id, options.majority
         )
         mesh.subscribe(Channel.ANSWERS, majority.agreement.on_message)
-        self._history_channel = MeshChannel(mesh, Channel.HISTORY)
+        self._history_channel, self._log_channel = MeshChannel(mesh, Channel.HISTORY), MeshChannel(mesh, Channel.LOG)
         mesh.subscribe(Channel.HISTORY, majority.histories.on_message)
+        mesh.subscribe(Channel.LOG, majority.logs.on_message)
         self.applier = applier = Applier(ordering, self.lane, majority, options.pipeline, ordering.membership.origin)
         # Nothing is delivered before `ordering.start`, so the callbacks below are set before the first note is read.
         ordering.on_delivered = majority.ahead.look
@@ -240,8 +241,9 @@ class Copy:
         more = [part.run() for part in (self.transfer, self.drill) if part is not None]
         if self._grace is not None:
             more.append(self._grace.run(lambda: self.applier.mark, lambda: self.recovery.ready))
-        comparing = self.majority.histories.run(self._history_channel)
-        return [self.recovery.run(), self.heartbeat.run(), self.trimmer.run(), comparing, self.one_copy.run(), *more]
+        logs, histories = self.majority.logs, self.majority.histories
+        more += logs.run(self._log_channel), logs.end_if_split(), histories.run(self._history_channel)
+        return [self.recovery.run(), self.heartbeat.run(), self.trimmer.run(), self.one_copy.run(), *more]
 
     def _drop_snapshots(self, store: SnapshotStore, first: Index, last: Index) -> None:
         """Use no snapshot again whose state is not the same everywhere."""

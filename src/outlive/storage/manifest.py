@@ -34,6 +34,8 @@ class Facts(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     digest_complete: bool
     log_bytes: int
     """Payload of all batches up to `base`; checkpoints are scheduled by it."""
+    log_digest: bytes = b""
+    """Chains all those batches. Empty if it goes back to a snapshot of an earlier release, which had none."""
 
 
 class Sample(NamedTuple):

@@ -25,7 +25,7 @@ class Stored(BaseHTTPRequestHandler):
             if self.headers["log-index"]:
                 database.execute("UPDATE place SET last = ?", (int(self.headers["log-index"]),))
             content = json.dumps(self.execute(body)).encode()
-        self.send_response(200)
+        self.send_response(500 if self.path == "/fail" else 200)
         self.send_header("Content-Length", str(len(content)))
         self.end_headers()
         self.wfile.write(content)
@@ -33,7 +33,7 @@ class Stored(BaseHTTPRequestHandler):
     do_GET = do_POST = do_PUT = serve  # noqa: N815 - the names that http.server calls
 
     def execute(self, body: bytes) -> object:
-        if self.command == "POST":
+        if self.command == "POST" and self.path != "/fail":
             database.execute("INSERT INTO notes VALUES (?)", (body.decode(),))
             return {"ok": True}
         if self.command == "PUT":
