@@ -26,6 +26,7 @@ from outlive.config import Consensus, SidecarConfig
 from outlive.errors import IdentityRefused, StorageBroken
 from outlive.storage.environment import DATA_NAME
 from outlive.storage.identity import STORE_NAME
+from outlive.strict_toml import dump
 
 pytestmark = pytest.mark.slow
 
@@ -195,6 +196,12 @@ def test_a_failed_request_in_the_place_of_a_lost_write_does_not_hide_it(
             assert lab.exit_code(number) == StorageBroken.exit_code
             assert why in lab.log(number)
         assert not lab.troubles()
+        lab.kill(*lab.running())
+        settings = lab.home(1) / "sidecar.toml"
+        run(sys.executable, "-m", "outlive", "members", "rescue", "--config", str(settings), "--majority-is-lost")
+        settings.write_text(dump(msgspec.structs.replace(lab.config(1), epoch=2)))
+        lab.start(1)
+        lab.ready(1)  # as the docs advise, to see what this side has
 
 
 def write(lab: Lab, number: int, count: int) -> None:

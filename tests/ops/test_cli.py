@@ -80,7 +80,7 @@ def test_debug_shows_the_traceback(outlive: Outlive) -> None:
     done = subprocess.run([sys.executable, "-m", "outlive", "--debug", "status"], capture_output=True, text=True)
     assert done.returncode == 1
     assert "Traceback" in done.stderr
-    assert "NetworkRefused" in done.stderr
+    assert "outlive.errors.NoRun" in done.stderr
     assert "Traceback" not in outlive("run", "--", "no-such-program", "--debug").err
 
 

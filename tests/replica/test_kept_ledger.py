@@ -24,7 +24,7 @@ from outlive.replica.answers import (
     matches,
     to_request,
 )
-from outlive.replica.kept_ledger import KeptLedger, cut_file
+from outlive.replica.kept_ledger import Held, KeptLedger, cut_file
 from outlive.sim.power import Power
 from outlive.types import Outcome
 
@@ -300,7 +300,7 @@ def test_a_rescue_keeps_the_agreed_answers_up_to_an_index(file: Path, last: int,
     first.put(1, digests(1, 2, 3, 4))
     first.settle(3)
     first.outvoted.touch()
-    cut_file(file, KIND, last, (), lambda index: None)
+    cut_file(file, KIND, Held(last), lambda index: None)
     again = opened(file)
     assert (held(again), again.agreed_at_start, again.forgotten_until) == ((1, digests(*left)), len(left), None)
 
@@ -313,7 +313,7 @@ def test_a_rescue_keeps_the_answers_to_what_was_voted_for(file: Path, voted: byt
     first.put(1, to_request(b"aa", created) + SAID_503 + to_request(b"cc", created) + SAID_503)
     first.settle(4)
     marks: list[int] = []
-    cut_file(file, KIND, 0, [bytes([letter]) * 16 for letter in voted], marks.append)
+    cut_file(file, KIND, Held(0, [bytes([letter]) * 16 for letter in voted]), marks.append)
     assert opened(file).last == last
     assert marks == [failure for failure in (2, 4) if failure > last][:1]
 
@@ -324,13 +324,13 @@ def test_a_rescue_keeps_a_failure_after_a_command_without_an_answer(file: Path, 
     first = opened(file, first_life=True)
     first.put(1, before + SAID_503 + NOT_EXECUTED)
     first.settle(3)
-    cut_file(file, KIND, 0, [b"aa", b"aa", b"bb"], lambda index: None)
+    cut_file(file, KIND, Held(0, [b"aa", b"aa", b"bb"]), lambda index: None)
     assert opened(file).last == 2
 
 
 def test_a_rescue_makes_up_for_a_missing_file(file: Path) -> None:
     marks: list[int] = []
-    cut_file(file, KIND, 3, (), marks.append)
+    cut_file(file, KIND, Held(3), marks.append)
     assert (file.exists(), marks) == (True, [1])
 
 
@@ -341,7 +341,7 @@ def test_a_rescue_says_that_it_drops_a_damaged_file(file: Path) -> None:
     file.write_bytes(file.read_bytes()[:-1] + b"x")
     marks: list[int] = []
     with capture_logs() as said:
-        cut_file(file, KIND, 3, (), marks.append)
+        cut_file(file, KIND, Held(3), marks.append)
     assert file.exists()
     assert opened(file).last == 0
     assert marks == [1]

@@ -19,6 +19,7 @@ from outlive.replica.agreement import FAILS_AGAIN
 from outlive.replica.answers import NOT_EXECUTED, UNKNOWN
 from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.halts import Ruling
+from outlive.replica.kept_ledger import Held
 from outlive.replica.letters import MISSING_STATE, letter
 from outlive.replica.majority import Majority, MajorityOptions, Trouble
 from outlive.replica.notes import Report, Resume, SetAside
@@ -77,14 +78,14 @@ async def test_a_rescue_right_after_a_kill_keeps_the_answers_that_have_left(tmp_
     three = failed_at_most(tmp_path)
     await until(lambda: three.views[ONE].agreement.may_leave == 2)
     left = shutil.copytree(tmp_path / "r1", tmp_path / "killed" / "r1")
-    majority.forget_lost_answers(2, (), left, ())
+    majority.forget_lost_answers(Held(2), left, ())
     assert Three(left.parent, 2).views[ONE].agreement.is_agreed_failure(1)
 
 
 def test_a_replica_whose_answers_are_gone_may_start_once_it_is_rescued(tmp_path: Path) -> None:
     with pytest.raises(StorageBroken, match="is gone"):
         majority.refuse_without_answers(tmp_path / "answers")
-    majority.forget_lost_answers(2, (), tmp_path / "answers", ())
+    majority.forget_lost_answers(Held(2), tmp_path / "answers", ())
     majority.refuse_without_answers(tmp_path / "answers")
 
 
@@ -95,7 +96,7 @@ async def test_a_copy_whose_lone_failure_is_dropped_counts_as_wrong(tmp_path: Pa
     for index in (1, 2, 3):
         three.answer(THREE, index, status=status if index == 2 else 200)
     three.views[THREE].close()
-    majority.forget_lost_answers(3, (), tmp_path / "r3", ())
+    majority.forget_lost_answers(Held(3), tmp_path / "r3", ())
     assert three.start(THREE).wrong.at == wrong_at
 
 

@@ -23,7 +23,7 @@ from tests.replica.parts import (
 )
 
 from outlive import limits
-from outlive.replica.answers import AnswerDigest
+from outlive.replica.answers import SAID_503, AnswerDigest, to_request
 from outlive.replica.apply import FAILED_BEFORE
 from outlive.replica.broken_off import BAD_UPSTREAM, broken_off
 from outlive.replica.heartbeat import Heartbeat
@@ -411,7 +411,7 @@ def hangs_up_at(body: bytes) -> Answer:
 async def test_what_failed_at_most_copies_is_not_made_good_later(copy: Copy) -> None:
     """They were ending, or loading, and clients were told so. Whoever fails again does what it did before."""
     digest_of = AnswerDigest()
-    answers = b"".join(map(digest_of, [Outcome(503, b"", b"loading")] * 2 + [Outcome(200, b"", b"1")]))
+    answers = SAID_503 * 2 + to_request(command(3).request_id, digest_of(Outcome(200, b"", b"1")))
     copy.majority.agreement.on_message(ReplicaId(2), CODEC.encode(Answers(1, answers, 3, 1, 0, digest_of.kind)))
     copy.run()
     copy.deliver(1, 2, 3)
@@ -440,12 +440,8 @@ async def test_a_first_write_that_is_refused_is_believed_soon(copy: Copy, monkey
 
 async def test_refusals_far_apart_cost_one_rebuild(copy: Copy) -> None:
     digest_of = AnswerDigest()
-    done, busy = [digest_of(Outcome(status, b"", body)) for status, body in ((200, b"%d"), (503, b"busy"))]
-    answers = b"".join(
-        busy if number % 3 == 0 else digest_of(Outcome(200, b"", b"%d" % (number - number // 3)))
-        for number in range(1, 13)
-    )
-    assert done != busy
+    done = {number: digest_of(Outcome(200, b"", b"%d" % (number - number // 3))) for number in range(1, 13)}
+    answers = b"".join(to_request(command(at).request_id, done[at]) if at % 3 else SAID_503 for at in done)
     copy.majority.agreement.on_message(ReplicaId(2), CODEC.encode(Answers(1, answers, 12, 1, 0, digest_of.kind)))
     copy.run()
     copy.deliver(*range(1, 13))

@@ -32,7 +32,7 @@ GAUGES = {
     "applied": ("outlive_log_applied_index", "Index of the last command applied by this replica"),
     "chosen": ("outlive_log_chosen_slot", "Last slot of the contiguous chosen prefix known here"),
     "log_kept": ("outlive_log_kept", "Whether a restore or its drill ended badly here, so the log may grow"),
-    "parted": ("outlive_parted_copies", "Copies of peers that gave other answers than this one"),
+    "parted": ("outlive_parted_copies", "Copies of peers with other answers or another log"),
     "dead_letters": ("outlive_dead_letters", "Requests that were set aside, or wait for an operator to decide"),
     "lag": ("outlive_apply_lag_commands", "Commands ordered and not yet applied here"),
     "in_flight": ("outlive_calls_in_flight", "Calls of clients not answered yet"),

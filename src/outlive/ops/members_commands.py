@@ -22,7 +22,9 @@ from outlive.ops.members import NO_LEADER_HINT
 from outlive.ops.memberships import PAUSE_SECONDS, Cluster, Supervised, Unsupervised, voters
 from outlive.ops.options import Admin, Color, DataDir, Format, Replica, Tls, known_name, run_directory, sidecar_listener
 from outlive.ops.version import Stopped
+from outlive.replica.kept_ledger import Held
 from outlive.replica.majority import DIRECTORY_NAME, forget_lost_answers
+from outlive.replica.stand_in import commands_of
 from outlive.storage.rescue import Rescued, Start
 from outlive.storage.rescue import rescue as rescue_directory
 from outlive.types import NO_BASE
@@ -137,9 +139,11 @@ def _rescue(config: SidecarConfig) -> Rescued:
     done = rescue_directory(directory, identity(config), founders(config), datetime.now(UTC), image)
     if image is not None:
         return done
-    chosen, voted = Stopped(directory, identity(config)._replace(epoch=done.epoch)).known()
+    replica = Stopped(directory, identity(config)._replace(epoch=done.epoch))
+    in_doubt = commands_of(replica.entries(replica.log_start())) if replica.is_outvoted else ()
+    held = Held(*replica.known(), ((index, command.request_id) for index, command in in_doubt))
     try:
-        forget_lost_answers(chosen, voted, directory / DIRECTORY_NAME, config.ignored_fields)
+        forget_lost_answers(held, directory / DIRECTORY_NAME, config.ignored_fields)
     except OSError as error:
         raise StorageBroken(f"{error.strerror} - {error.filename}", "mend that, and rescue it again") from error
     return done

@@ -107,7 +107,7 @@ _PLAIN_WIDTH = 10_000
 _NO_COLOUR = re.compile(r"\x1b(?!\[[0-9;]{0,99}m)(?:\[[0-?]*+[ -/]*+[@-~]?|\][^\x07\x1b]*+|\\|\(.)?")
 """Any other escape code. Rich takes seconds for many that don't end, and raises at a colour of thousands of digits."""
 DROP_HINT = "; once the cause is mended, `outlive deadletter drop %s` lets writes go on, or says what that would lose"
-FORCED_DROP_HINT = "; only once the export is mended or ruled out comes `outlive deadletter drop --force %s`"
+FORCED_DROP_HINT = "; once the export is mended or ruled out, and all are ready: `outlive deadletter drop --force %s`"
 FOREIGN = (
     "%s in the data directory is not Outlive's: if the service writes there by `..`, no rebuild resets that, and copies"
     " part - have it write below its working directory, and remove that at each replica"

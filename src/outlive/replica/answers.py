@@ -472,6 +472,10 @@ class Ledger:
             return b""
         return bytes(self._data[(first - self.first) * DIGEST_BYTES : (last + 1 - self.first) * DIGEST_BYTES])
 
+    def names_other_request(self, index: Index, request_id: bytes) -> bool:
+        """Say whether the answer at `index` is seen to be to another request. Not all digests tell."""
+        return self.get(index)[_REQUEST] not in (_NO_REQUEST, _nonzero(request_id))
+
     def last_answer_to(self, request_ids: Iterable[bytes], after: Index) -> Index:
         """Return how far the answers after an index are seen to be to these requests. Not all digests tell.
 
@@ -480,11 +484,10 @@ class Ledger:
         """
         last = after
         for index, request_id in enumerate(request_ids, after + 1):
-            digest = self.get(index)
-            request = digest[_REQUEST]
-            if request not in (_NO_REQUEST, _nonzero(request_id)):
+            if self.names_other_request(index, request_id):
                 break
-            if request != _NO_REQUEST or is_failure(digest):
+            digest = self.get(index)
+            if digest[_REQUEST] != _NO_REQUEST or is_failure(digest):
                 last = index
         return last
 

@@ -25,6 +25,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 from zlib import crc32
 
 import structlog
@@ -34,14 +35,12 @@ from outlive.errors import StorageBroken
 from outlive.replica.answers import (
     DIGEST_BYTES,
     FORMAT,
-    UNKNOWN,
     Ledger,
     any_server_error,
     has_compared_fields,
     is_weakened,
     of_other_requests,
     only_location,
-    to_request,
     without_fields,
 )
 from outlive.replica.other_log import outvoted, refuse_if_outvoted
@@ -127,7 +126,7 @@ class KeptLedger(Ledger):
         A vote that this replica did not know to be chosen is overwritten by peers whose disks were set back. Comparing
         answers would not show that: a 5xx names no request, and a `contract` copy does not answer again.
         """
-        if index <= self.last and of_other_requests(self.get(index), to_request(request_id, UNKNOWN)):
+        if index <= self.last and self.names_other_request(index, request_id):
             raise outvoted(self.outvoted, f"this log lacks the request that was answered as command {index}")
 
     def first_weakened(self, agreed: Index) -> Index:
@@ -312,14 +311,24 @@ def refuse_if_missing(path: Path) -> None:
         raise StorageBroken(f"this replica has a log, but its record of answers is gone - {path}", _REJOIN)
 
 
-def cut_file(path: Path, kind: bytes, chosen: Index, voted: Iterable[bytes], mark: Callable[[Index], None]) -> None:
+class Held(NamedTuple):
+    """The commands in the log of a rescued replica."""
+
+    chosen: Index
+    voted: Iterable[bytes] = ()
+    """The request ids after that."""
+    in_doubt: Iterable[tuple[Index, bytes]] = ()
+    """Index and request id of those that may have taken the place of an answered one."""
+
+
+def cut_file(path: Path, kind: bytes, held: Held, mark: Callable[[Index], None]) -> None:
     """Leave only agreed answers to the commands of a rescued replica in its file; none, if that is damaged or gone.
 
     Before that, `mark` is told of the first one that goes and may be a failure.
     """
     path.with_suffix(OUTVOTED).unlink(missing_ok=True)
     try:
-        if chosen:
+        if held.chosen:
             refuse_if_missing(path)
         ledger = KeptLedger(path, kind, first_life=False)
     except StorageBroken as error:
@@ -327,7 +336,10 @@ def cut_file(path: Path, kind: bytes, chosen: Index, voted: Iterable[bytes], mar
         mark(1)
     else:
         # One that is not agreed may be a failure of this copy alone.
-        last = min(ledger.last_answer_to(voted, chosen), ledger.agreed_at_start)
+        last = min(ledger.last_answer_to(held.voted, held.chosen), ledger.agreed_at_start)
+        last = min(
+            [last, *(index - 1 for index, request in held.in_doubt if ledger.names_other_request(index, request))]
+        )
         if failure := ledger.first_failure(last + 1):
             mark(failure)
         if ledger.first <= last:

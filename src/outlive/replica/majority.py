@@ -42,7 +42,7 @@ from outlive.replica.answers import (
 )
 from outlive.replica.broken_off import broken_off
 from outlive.replica.histories import Histories, Logs
-from outlive.replica.kept_ledger import OUTVOTED, KeptLedger, cut_file, refuse_if_missing
+from outlive.replica.kept_ledger import OUTVOTED, Held, KeptLedger, cut_file, refuse_if_missing
 from outlive.replica.last_call import FILE_NAME as LAST_CALL
 from outlive.replica.last_call import LastCall, SentCommand
 from outlive.replica.letters import Letter, letter, request_line
@@ -573,10 +573,10 @@ def has_left_out(directory: Path) -> bool:
     return (directory / _LEFT_OUT).exists()
 
 
-def forget_lost_answers(chosen: Index, voted: Iterable[bytes], directory: Path, noise: Iterable[str]) -> None:
+def forget_lost_answers(held: Held, directory: Path, noise: Iterable[str]) -> None:
     """Drop the answers to commands that a rescued replica lacks, for others take their places. Raises OSError.
 
-    It has those up to `chosen`, and then those with the ids in `voted`. Their answers stay, as far as they were agreed.
+    The answers to those that it has `held` stay, as far as they were agreed.
     Without them a replay would execute what had failed, and give its ids to other requests. A `contract` service is
     rebuilt if a failure goes: its index would pass for proof that it has the command.
     """
@@ -584,7 +584,7 @@ def forget_lost_answers(chosen: Index, voted: Iterable[bytes], directory: Path, 
     fsync_path(directory.parent)
     (directory / _REPORTS).unlink(missing_ok=True)  # they were promises to replicas that are gone
     (directory / LAST_CALL).unlink(missing_ok=True)
-    cut_file(directory / _LEDGER, AnswerDigest(noise).kind, chosen, voted, functools.partial(mark_stopped, directory))
+    cut_file(directory / _LEDGER, AnswerDigest(noise).kind, held, functools.partial(mark_stopped, directory))
 
 
 def _parted(index: Index) -> StorageBroken:
