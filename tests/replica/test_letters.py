@@ -62,6 +62,7 @@ def test_writes_are_refused_by_naming_the_request_whose_answers_differ(differing
     assert likely in told["hint"]
     assert "outlive deadletter drop 7" in told["hint"]
     assert "if a new version began this, go back to the old one" in told["hint"]
+    assert ("ignore the field" in told["hint"]) != differing.startswith(("body", "status"))
 
 
 @pytest.mark.parametrize("why", [AFTER_A_RESTORE, AFTER_AN_OMISSION])

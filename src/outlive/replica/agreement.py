@@ -17,8 +17,8 @@ counts. The table "A copy that differs" in ARCHITECTURE.md has all cases. At fir
 No second answer can be agreed, for two majorities share a copy, and only one answer of each copy counts. A rebuilt copy
 is held to what it told before. Only after a wrong answer does it answer anew, once `Peer.hold_to` has dropped the old.
 One whose ledger says UNKNOWN goes with the first answer that it hears. Majorities two changes of members apart need not
-share a copy: see `_may_contradict`. Notes in the log may weaken an agreed answer to its status (`excuse`), and an
-operator's may set its command aside, or give it up (`keep_failure`). The exception is a power cut: it may take a
+share a copy: see `_may_contradict`. Notes in the log may `excuse` an agreed answer, so that only its status counts. An
+operator's may set its command aside, or give a success up as lost. The exception is a power cut: it may take a
 ledger's last second, so that a copy votes twice (`may_have_forgotten`). Decision 0020 says why we accept that.
 After a change of the ignored fields, a success that is not agreed counts only once the copy has given it again.
 

@@ -232,8 +232,9 @@ class Applier:
         return self.applied >= index
 
     def _is_patient(self) -> bool:
-        """Without a command, the call is GET /last-index, which may wait for a write of the last service.
+        """Say whether the call at the service gets more than `call_seconds`, since it is known to end.
 
+        Without a command, the call is GET /last-index, which may wait for a write of the last service.
         In a scan the service has a state that no other had, so their answers don't show that the call ends.
         """
         agreement = self.majority.agreement

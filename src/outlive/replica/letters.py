@@ -116,9 +116,11 @@ def _way_out(halt: Letter) -> str:
     if halt.differing.startswith("status "):  # "status 200, not 401": a copy differs from what was agreed
         likely = "changed code, state that a snapshot lacks, a clock, or a fault (see the logs)"
     causes = f"the likely cause is {likely}; " if halt.head else ""  # why tells it
+    is_no_field = halt.differing.startswith("status") or halt.differing in ("body", "the body")
+    cure = "mend it" if is_no_field else "mend it or ignore the field"
     return (
-        f"{causes}if a new version began this, go back to the old one, else mend it or ignore the field; writes are"
-        f" refused until you then run `outlive deadletter drop {halt.index}`"
+        f"{causes}if a new version began this, go back to the old one, else {cure}; writes are refused until you then"
+        f" run `outlive deadletter drop {halt.index}`"
     )
 
 

@@ -151,7 +151,7 @@ class ReadLog(Protocol):
 
 
 class LogAhead:
-    """Reads the log as it grows. `on_note` is given each note and its index, `on_news` is told of each stretch read.
+    """Reads the log as it grows. `on_note` is given each note and its index, `on_news` is told of each part read.
 
     A newcomer does not know who founded the cluster. The first change of members tells, and there is one, its own
     coming. Before it has come to that, it knows nothing of the log: it could not judge notes as the others did.
@@ -188,7 +188,7 @@ class LogAhead:
         self.look()
 
     def look(self) -> None:
-        """Read what is new; a long stretch in several turns of the event loop."""
+        """Read what is new; a long part in several turns of the event loop."""
         if self._read < self._ordering.base.slot:
             return  # the applier will begin with a snapshot
         entries = self._ordering.entries(self._read)
