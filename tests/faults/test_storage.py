@@ -165,32 +165,43 @@ class ContractLab(Lab):
         app = msgspec.structs.replace(config.app, command=stored, state_dir=str(self.home(number) / "app"))
         return msgspec.structs.replace(config, app=app, state="contract")
 
-    def post(self, number: int, path: str = "/notes") -> int:
+    def post(self, number: int, *paths: str) -> None:
         with PersistentClient([self.url(number)]) as client:
-            return client.write(path, b"a note").status
+            for path in paths:
+                assert client.write(path, b"a note").status == (500 if path == "/fail" else 200)
 
 
-@pytest.mark.parametrize(("failures", "why"), [(0, "this log lacks the request"), (1, "another log than this one")])
-def test_a_failed_request_in_the_place_of_a_lost_write_does_not_hide_it(
-    tmp_path: Path, failures: int, why: str
+@pytest.mark.parametrize(
+    ("lost", "instead", "why"),
+    [
+        (["/fail"], [], "lacks the request that the service got"),
+        (["/notes"], ["/fail"], "lacks the request that was answered"),
+        (["/notes", "/fail"], ["/fail"] * 2, "another log than this one"),
+    ],
+    ids=["a failure", "a write", "both"],
+)
+def test_a_failed_request_hides_no_fork_of_the_log(
+    tmp_path: Path, lost: list[str], instead: list[str], why: str
 ) -> None:
-    """A 5xx names no request, and a `contract` copy does not answer the write again.
+    """A 5xx names no request, and a `contract` copy does not answer again.
 
-    Replica 1 does not know that its last slot was chosen. So its log keeps the write only if `failures` came after it.
+    Replica 1 does not know that its last slot was chosen, so it takes the others' command there.
     """
     with closing(ContractLab(tmp_path)) as lab, lab.up():
-        assert lab.post(2) == 200
+        lab.post(2, "/notes")
         lab.kill(3, 2)
         old = shutil.copytree(lab.home(2), tmp_path / "old")
         lab.start(2)
         lab.ready(1, 2)
-        assert [lab.post(1), *(lab.post(1, "/fail") for _ in range(failures))] == [200, *[500] * failures]
+        lab.post(1, *lost)
         lab.kill(1, 2)
+        if instead:
+            (lab.data(1) / "answers" / "reached").unlink()  # as by a power cut: the other checks have to do
         shutil.rmtree(lab.home(2))
         old.rename(lab.home(2))
         lab.start(2, 3)
         lab.ready(2, 3)
-        assert [lab.post(3, path) for path in ["/fail"] * 2 + ["/notes"] * 10] == [500] * 2 + [200] * 10
+        lab.post(3, *instead, *["/notes"] * 10)
         lab.start(1)
         for number in eventually(lambda: {1, 3} - set(lab.running()), 30, "one of the two sides ends"):
             assert lab.exit_code(number) == StorageBroken.exit_code
@@ -200,8 +211,10 @@ def test_a_failed_request_in_the_place_of_a_lost_write_does_not_hide_it(
         settings = lab.home(1) / "sidecar.toml"
         run(sys.executable, "-m", "outlive", "members", "rescue", "--config", str(settings), "--majority-is-lost")
         settings.write_text(dump(msgspec.structs.replace(lab.config(1), epoch=2)))
+        logged = len(lab.log(1))
         lab.start(1)
         lab.ready(1)  # as the docs advise, to see what this side has
+        assert ("goes on from its own state" in lab.log(1)[logged:]) == ("lacks" not in why)
 
 
 def write(lab: Lab, number: int, count: int) -> None:

@@ -22,7 +22,7 @@ by the `difference` of states whether copies have parted; `trimming` drops the l
 them, as `options` say. `read_back` checks each restore, also by `samples` of reads; `misread` remembers a failed one.
 A `recheck` shows whether snapshots are why a copy was outvoted, and `grace` keeps the log while an export is new.
 
-These are for rarer cases, and can wait. `last_call`, `recalled` and `memos` tell the next sidecar what this one knew.
+These are for rarer cases. `last_call`, `recalled`, `reached` and `memos` tell the next sidecar what this one knew.
 `excuses` has the answers that no copy has to give again. `one_copy` answers all reads while copies may differ, and
 `other_log` keeps a contradicted replica away. `strangers` finds other programs on the service's port. `cross_check`
 tries an export before a restart, `drill_verdict` judges a drill, and `fatal_reads` finds samples that end the service.

@@ -349,6 +349,8 @@ class Applier:
         before = self._fetched_mark
         after = self._fetched_mark = Mark(before.commands + batch.size, before.log_bytes + len(batch.payload))
         self._fetched_digest = extend_log_digest(self._fetched_digest, batch)
+        if self.majority.agreement.in_contract_state:
+            self.majority.reached.note(point, self._fetched_digest)
         return End(point, after.log_bytes, self._fetched_digest, self.due(before, after), Membership.of(batch))
 
     def _verdict_on(self, turn: Turn) -> Verdict:

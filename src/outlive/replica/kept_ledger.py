@@ -324,7 +324,7 @@ class Held(NamedTuple):
 def cut_file(path: Path, kind: bytes, held: Held, mark: Callable[[Index], None]) -> None:
     """Leave only agreed answers to the commands of a rescued replica in its file; none, if that is damaged or gone.
 
-    Before that, `mark` is told of the first one that goes and may be a failure.
+    Before that, `mark` is told of the first one that goes and may be a failure, or was to another request.
     """
     path.with_suffix(OUTVOTED).unlink(missing_ok=True)
     try:
@@ -337,9 +337,9 @@ def cut_file(path: Path, kind: bytes, held: Held, mark: Callable[[Index], None])
     else:
         # One that is not agreed may be a failure of this copy alone.
         last = min(ledger.last_answer_to(held.voted, held.chosen), ledger.agreed_at_start)
-        last = min(
-            [last, *(index - 1 for index, request in held.in_doubt if ledger.names_other_request(index, request))]
-        )
+        if other := next((index for index, request in held.in_doubt if ledger.names_other_request(index, request)), 0):
+            last = min(last, other - 1)
+            mark(other)
         if failure := ledger.first_failure(last + 1):
             mark(failure)
         if ledger.first <= last:

@@ -1,0 +1,34 @@
+"""What a replica remembers of the log that its `contract` service got."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from outlive.errors import LogsDiffer
+from outlive.replica.reached import FILE_NAME, Reached
+from outlive.replica.wrong_mark import FROM_THE_START, WrongMark
+
+
+def restarted(directory: Path) -> Reached:
+    return Reached(directory, directory / "outvoted", WrongMark(directory))
+
+
+def test_a_replay_that_is_cut_short_does_not_forget_how_far_the_service_got(tmp_path: Path) -> None:
+    restarted(tmp_path).note(7, b"abcd")
+    restarted(tmp_path).note(6, b"less")
+    restarted(tmp_path).note(7, b"abcd")
+    with pytest.raises(LogsDiffer, match="up to slot 7"):
+        restarted(tmp_path).note(7, b"else")
+    assert (tmp_path / "outvoted").exists()
+    assert WrongMark(tmp_path).at == FROM_THE_START
+
+
+def test_neither_an_unknown_digest_nor_a_damaged_file_ends_a_replica(tmp_path: Path) -> None:
+    restarted(tmp_path).note(7, b"abcd")
+    restarted(tmp_path).note(7, b"")
+    file = tmp_path / FILE_NAME
+    file.write_bytes(file.read_bytes().replace(b"abcd", b"abXd"))
+    restarted(tmp_path).note(7, b"abcd")
+    assert not (tmp_path / "outvoted").exists()
