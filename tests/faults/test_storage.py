@@ -174,7 +174,7 @@ class ContractLab(Lab):
 @pytest.mark.parametrize(
     ("lost", "instead", "why"),
     [
-        (["/fail"], [], "lacks the request that the service got"),
+        (["/fail"], [], "lacks what it had up to slot"),
         (["/notes"], ["/fail"], "lacks the request that was answered"),
         (["/notes", "/fail"], ["/fail"] * 2, "another log than this one"),
     ],

@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from outlive.errors import LogsDiffer
-from outlive.replica.reached import FILE_NAME, Reached
+from outlive.replica.reached import FILE_NAME, Reached, forget_at_rescue
 from outlive.replica.wrong_mark import FROM_THE_START, WrongMark
 
 
 def restarted(directory: Path) -> Reached:
-    return Reached(directory, directory / "outvoted", WrongMark(directory))
+    return Reached(directory, directory / "outvoted")
 
 
 def test_a_replay_that_is_cut_short_does_not_forget_how_far_the_service_got(tmp_path: Path) -> None:
@@ -22,7 +22,19 @@ def test_a_replay_that_is_cut_short_does_not_forget_how_far_the_service_got(tmp_
     with pytest.raises(LogsDiffer, match="up to slot 7"):
         restarted(tmp_path).note(7, b"else")
     assert (tmp_path / "outvoted").exists()
+    assert not WrongMark(tmp_path).at, "a start without the marker must not delete what only this service has"
+    forget_at_rescue(tmp_path)
     assert WrongMark(tmp_path).at == FROM_THE_START
+
+
+def test_a_service_that_was_rebuilt_or_rescued_is_not_held_to_the_old_log(tmp_path: Path) -> None:
+    reached = restarted(tmp_path)
+    reached.note(7, b"abcd")
+    reached.reset()
+    restarted(tmp_path).note(7, b"else")
+    forget_at_rescue(tmp_path)
+    restarted(tmp_path).note(7, b"more")
+    assert not WrongMark(tmp_path).at
 
 
 def test_neither_an_unknown_digest_nor_a_damaged_file_ends_a_replica(tmp_path: Path) -> None:

@@ -50,8 +50,7 @@ from outlive.replica.loading import Loading
 from outlive.replica.memos import read_memo, write_memo
 from outlive.replica.notes import FOR_EVER, LogAhead, SetAside, Unrepeatable
 from outlive.replica.peers import PeerChannel
-from outlive.replica.reached import FILE_NAME as REACHED
-from outlive.replica.reached import Reached
+from outlive.replica.reached import Reached, forget_at_rescue
 from outlive.replica.recalled import Recalled
 from outlive.replica.retrials import IN_A_REPLAY
 from outlive.replica.rulings import Rulings
@@ -185,7 +184,7 @@ class Majority:
         self._open: deque[Answered] = deque()
         """This copy's answers that are not agreed yet; none that came while it held ANSWERS_OPEN_MAX of them."""
         self.wrong = WrongMark(directory)
-        self.reached = Reached(directory, ledger.outvoted, self.wrong)
+        self.reached = Reached(directory, ledger.outvoted)
         self._marked_at: Index = 0
         """The last command for which `wrong` was set until its answer is heard."""
         self.may_hold: Index = FOR_EVER
@@ -587,7 +586,7 @@ def forget_lost_answers(held: Held, directory: Path, noise: Iterable[str]) -> No
     fsync_path(directory.parent)
     (directory / _REPORTS).unlink(missing_ok=True)  # they were promises to replicas that are gone
     (directory / LAST_CALL).unlink(missing_ok=True)
-    (directory / REACHED).unlink(missing_ok=True)  # the rescue may have changed the last votes
+    forget_at_rescue(directory)
     cut_file(directory / _LEDGER, AnswerDigest(noise).kind, held, functools.partial(mark_stopped, directory))
 
 

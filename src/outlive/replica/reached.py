@@ -17,35 +17,44 @@ from pathlib import Path
 import structlog
 
 from outlive.durable import with_checksum, without_checksum
+from outlive.replica.memos import remove_memo, write_memo
 from outlive.replica.other_log import outvoted
-from outlive.replica.wrong_mark import FROM_THE_START, WrongMark
+from outlive.replica.wrong_mark import FROM_THE_START, mark_stopped
 from outlive.types import Slot
 
 log = structlog.get_logger(room="replica")
 
 FILE_NAME = "reached"
+_LOST = "reached.lost"
+"""Tells a rescue that the service contradicts the log. A `wrong_mark` would have the next start delete the evidence."""
 _PLACE = struct.Struct(">Q4s")
-OVERWRITTEN = "this log lacks the request that the service got, up to slot %d; save its files before a rescue"
+OVERWRITTEN = "this log lacks what it had up to slot %d, and the service may hold that: save its files before a rescue"
 
 
 class Reached:
     """That place for one replica, kept in `directory`. `marker` keeps the replica away if its log has changed there."""
 
-    def __init__(self, directory: Path, marker: Path, wrong: WrongMark) -> None:
-        self._file, self._marker, self._wrong = directory / FILE_NAME, marker, wrong
+    def __init__(self, directory: Path, marker: Path) -> None:
+        self._file, self._marker = directory / FILE_NAME, marker
         self._has_warned = False
         self._slot, self._digest = 0, b""
         with contextlib.suppress(OSError, struct.error):  # if the file is missing or damaged, nothing is checked
             self._slot, self._digest = _PLACE.unpack(without_checksum(self._file.read_bytes()))
 
     def note(self, slot: Slot, digest: bytes) -> None:
-        """Take the digest of the log up to a slot, before the service gets that. Raises LogsDiffer."""
+        """Take the digest of the log up to a slot, before the service may get that. Raises LogsDiffer."""
         if digest and slot == self._slot and digest != self._digest:
-            self._wrong.set(FROM_THE_START)  # or a rescue would go on with a service that contradicts its log
+            write_memo(self._file.with_name(_LOST), slot)
             raise outvoted(self._marker, OVERWRITTEN % slot)
         if digest and slot > self._slot:
             self._slot, self._digest = slot, digest
             self._write(with_checksum(_PLACE.pack(slot, digest)))
+
+    def reset(self) -> None:
+        """Forget it: the service was rebuilt, and holds nothing but what the present log has."""
+        self._slot, self._digest = 0, b""
+        remove_memo(self._file)
+        remove_memo(self._file.with_name(_LOST))
 
     def _write(self, content: bytes) -> None:
         try:
@@ -55,3 +64,11 @@ class Reached:
             if not self._has_warned:
                 self._has_warned = True
                 log.warning("can't be kept", file=str(self._file), why=error.strerror)
+
+
+def forget_at_rescue(directory: Path) -> None:
+    """A rescue may change the last votes. A service that contradicts the log is rebuilt then. Raises OSError."""
+    if (directory / _LOST).exists():
+        mark_stopped(directory, FROM_THE_START)
+    for name in (FILE_NAME, _LOST):
+        (directory / name).unlink(missing_ok=True)

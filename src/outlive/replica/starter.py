@@ -262,6 +262,7 @@ class Starter:
             await self._service.start_fresh()
         if self._mode == "contract":
             self._majority.recalled.note_server_error(0)  # this service has seen none
+            self._majority.reached.reset()
             # This clears a mark that was set meanwhile. A dropped snapshot has a retrial, which the next start sees.
             self._majority.mark_sound_until(self.began_with)
         await self._remember(snapshot)
