@@ -16,8 +16,8 @@ copies know, writes wait, and an operator decides.
 
 A command that was at the service when that ended is only a *suspect*: perhaps somebody killed the service. Suspects are
 tried again alone, by the leader's copy, while the others stand before them. If nothing comes of that, another copy
-joins in every few seconds. Once one has reported a suspect, the others do so untried, unless a peer has
-answered it.
+joins in every few seconds. Once one has reported a suspect, the others do so untried. But if a peer has answered it,
+all try it, and none waits for its turn.
 
 What moves a command at one copy:
 
@@ -296,7 +296,7 @@ class Rulings:
         tried = tried or first == self._trying
         self._trying = 0
         if first > self._agreement.agreed:
-            # It may have been one after that. Tried alone, this one gets through, and then the next is first.
+            # With a pipeline, a later one may be the cause. Then this one gets through alone, and the next is first.
             self._suspects[first] = cause
         if first in self._suspects and (tried or self._needs_no_trial(first, hung=alone and cause == "silent")):
             self.report(first, cause)
