@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from tests.e2e.harness import Client, Cluster, Clusters, PersistentClient, eventually
 from tests.ops.test_drill import NOTES, ROWS
 
+from outlive import limits
 from outlive.config import load_sidecar
 from outlive.replica.restore import LACKS_STATE, UNCONFIRMED
 from outlive.strict_toml import dump
@@ -29,6 +30,14 @@ capture = ["sh", "-c", "curl -sf http://$HOST:$PORT/snapshot"]
 restore = ["sh", "-c", '''
   if [ -e {slow} ] && [ ! -s {slow} ]; then echo $$ >{slow}; sleep 40; fi
   curl -sf -X PUT --data-binary @- -H Content-Type:application/json http://$HOST:$PORT/snapshot''']
+"""
+RAISES_IN_THE_RESTORE = """
+import fastapi, os, uvicorn
+app = fastapi.FastAPI()
+app.post("/notes")(lambda: {})
+app.get("/snapshot")(lambda: {})
+app.put("/snapshot")(lambda: {}["format"])
+uvicorn.run(app, port=int(os.environ["PORT"]))
 """
 
 
@@ -57,6 +66,13 @@ def test_a_restore_that_forgets_loses_nothing(clusters: Clusters) -> None:
     cluster = restarted(clusters, [*NOTES, "--forget"], "--snapshot", "http")
     assert [answer.body for answer in cluster.ask_apps("/notes")] == [b'[{"text": "running"}]'] * 3
     assert "a start from a snapshot changes /0/text" in cluster.log()
+
+
+def test_a_service_gets_to_say_why_its_restore_has_failed(clusters: Clusters) -> None:
+    """FastAPI prints the traceback only after it has sent the 500."""
+    clusters.unwanted = f'File "{Path(limits.__file__).parent}'  # only a traceback of ours
+    cluster = restarted(clusters, [sys.executable, "-c", RAISES_IN_THE_RESTORE], "--snapshot", "http")
+    assert cluster.log().count("KeyError: 'format'") >= cluster.log().count("service can't be restored") > 0
 
 
 def test_state_that_no_export_holds_and_nobody_has_read_outlives_a_restart(clusters: Clusters) -> None:

@@ -57,6 +57,7 @@ def main(file: Path, *, insecure: bool = False, has_run: bool = False) -> int:
     if config.app.home is not None:
         show_home(Path(config.app.home))
     try:
+        log_as(f"r{config.replica}")  # `run_process` would do that too late for a refusal
         if has_run:
             _refuse_lost_data(config)
         return run_process(_live(config), config.loop, f"r{config.replica}")

@@ -129,6 +129,7 @@ class Starter:
                 log.info("snapshot passed over", why=str(error))
             else:
                 log.error("service can't be restored", why=str(error))
+                await self._service.has_ended()  # this waits a moment: a server may print why only after its 500
             await self._service.end()
             return False
         finally:

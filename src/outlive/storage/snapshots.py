@@ -471,7 +471,7 @@ class SnapshotStore:
 
     def quarantine(self, snapshot: Snapshot, why: str) -> None:
         """Never use this one again; the file stays for whoever wants to look, until the next one is put aside."""
-        log.error("snapshot put aside", name=snapshot.path.name, why=why)
+        log.error("snapshot put aside", file=str(snapshot.path), why=why)
         with self._lock:
             self._held = tuple(other for other in self._held if other is not snapshot)
         for older in self._directory.glob(f"*{DAMAGED}"):
