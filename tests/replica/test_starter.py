@@ -24,7 +24,7 @@ from tests.replica.parts import (
 )
 
 from outlive import limits
-from outlive.errors import Misuse
+from outlive.errors import LogsDiffer, Misuse
 from outlive.replica.answers import UNKNOWN, AnswerDigest, WrongAnswer, to_request
 from outlive.replica.apply import OUTCOME_FORGOTTEN, Applied
 from outlive.replica.halts import Ruling
@@ -412,6 +412,16 @@ async def test_a_contract_service_ahead_of_the_known_order_is_waited_for(contrac
     contract.ordering.answer_barriers()
     await contract.ready(3)
     assert contract.tiny.bodies() == [b"3"]
+
+
+async def test_a_contract_service_is_not_believed_if_the_log_has_become_shorter(contract: Copy) -> None:
+    """Disks were set back, and another request has the index that it tells."""
+    contract.majority.reached.note(2, b"lost")
+    contract.tiny.answer = saves_its_index(contract, first=1)
+    contract.deliver(1)
+    contract.run()
+    with pytest.raises(LogsDiffer, match="lacks what it had up to slot 2"):
+        await contract.failed()
 
 
 async def test_a_contract_service_ahead_of_a_barrier_is_never_believed(contract: Copy) -> None:

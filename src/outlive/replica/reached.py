@@ -17,6 +17,7 @@ from pathlib import Path
 import structlog
 
 from outlive.durable import with_checksum, without_checksum
+from outlive.errors import LogsDiffer
 from outlive.replica.memos import remove_memo, write_memo
 from outlive.replica.other_log import outvoted
 from outlive.replica.wrong_mark import FROM_THE_START, mark_stopped
@@ -44,11 +45,22 @@ class Reached:
     def note(self, slot: Slot, digest: bytes) -> None:
         """Take the digest of the log up to a slot, before the service may get that. Raises LogsDiffer."""
         if digest and slot == self._slot and digest != self._digest:
-            write_memo(self._file.with_name(_LOST), slot)
-            raise outvoted(self._marker, OVERWRITTEN % slot)
+            raise self._lost()
         if digest and slot > self._slot:
             self._slot, self._digest = slot, digest
             self._write(with_checksum(_PLACE.pack(slot, digest)))
+
+    def note_barrier(self, barrier: Slot) -> None:
+        """Take a read barrier that was asked for since. Raises LogsDiffer if the log has become shorter.
+
+        `note` would find that only after more writes, and the service would answer reads until then.
+        """
+        if barrier < self._slot:
+            raise self._lost()
+
+    def _lost(self) -> LogsDiffer:
+        write_memo(self._file.with_name(_LOST), self._slot)
+        return outvoted(self._marker, OVERWRITTEN % self._slot)
 
     def reset(self) -> None:
         """Forget it: the service was rebuilt, and holds nothing but what the present log has."""
