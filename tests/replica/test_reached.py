@@ -44,3 +44,14 @@ def test_neither_an_unknown_digest_nor_a_damaged_file_ends_a_replica(tmp_path: P
     file.write_bytes(file.read_bytes().replace(b"abcd", b"abXd"))
     restarted(tmp_path).note(7, b"abcd")
     assert not (tmp_path / "outvoted").exists()
+
+
+def test_a_log_that_gets_its_last_slots_back_leaves_nothing_against_the_service(tmp_path: Path) -> None:
+    restarted(tmp_path).note(7, b"abcd")
+    with pytest.raises(LogsDiffer, match="up to slot 7"):
+        restarted(tmp_path).note_end(6)
+    restarted(tmp_path).note_end(7)
+    restarted(tmp_path).note(7, b"abcd")
+    forget_at_rescue(tmp_path)
+    assert not WrongMark(tmp_path).at
+    assert not (tmp_path / "outvoted").exists()

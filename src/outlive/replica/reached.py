@@ -36,7 +36,7 @@ class Reached:
     """That place for one replica, kept in `directory`. `marker` keeps the replica away if its log has changed there."""
 
     def __init__(self, directory: Path, marker: Path) -> None:
-        self._file, self._marker = directory / FILE_NAME, marker
+        self._file, self._lost, self._marker = directory / FILE_NAME, directory / _LOST, marker
         self._has_warned = False
         self._slot, self._digest = 0, b""
         with contextlib.suppress(OSError, struct.error):  # if the file is missing or damaged, nothing is checked
@@ -44,29 +44,32 @@ class Reached:
 
     def note(self, slot: Slot, digest: bytes) -> None:
         """Take the digest of the log up to a slot, before the service may get that. Raises LogsDiffer."""
-        if digest and slot == self._slot and digest != self._digest:
-            raise self._lost()
-        if digest and slot > self._slot:
+        if not digest or slot < self._slot:
+            return
+        if slot > self._slot:
             self._slot, self._digest = slot, digest
             self._write(with_checksum(_PLACE.pack(slot, digest)))
+        elif digest == self._digest:
+            remove_memo(self._lost)
+        else:
+            write_memo(self._lost, slot)
+            raise outvoted(self._marker, OVERWRITTEN % slot)
 
-    def note_barrier(self, barrier: Slot) -> None:
-        """Take a read barrier that was asked for since. Raises LogsDiffer if the log has become shorter.
+    def note_end(self, end: Slot) -> None:
+        """Take the end of a log that has reached a read barrier. Raises LogsDiffer if it has become shorter.
 
-        `note` would find that only after more writes, and the service would answer reads until then.
+        `note` would find that only after more writes, and the service would answer reads until then. No marker is left:
+        the slots may still be votes here, which the next election gets back.
         """
-        if barrier < self._slot:
-            raise self._lost()
-
-    def _lost(self) -> LogsDiffer:
-        write_memo(self._file.with_name(_LOST), self._slot)
-        return outvoted(self._marker, OVERWRITTEN % self._slot)
+        if end < self._slot:
+            write_memo(self._lost, self._slot)
+            raise LogsDiffer(OVERWRITTEN % self._slot)
 
     def reset(self) -> None:
         """Forget it: the service was rebuilt, and holds nothing but what the present log has."""
         self._slot, self._digest = 0, b""
         remove_memo(self._file)
-        remove_memo(self._file.with_name(_LOST))
+        remove_memo(self._lost)
 
     def _write(self, content: bytes) -> None:
         try:

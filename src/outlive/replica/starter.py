@@ -208,7 +208,7 @@ class Starter:
             if not await self._until(lambda: bool(barrier) and barrier[0] <= order().point):
                 return False
             self._has_asked_peers = True
-            self._majority.reached.note_barrier(barrier[0])
+            self._majority.reached.note_end(order().point)
             self._mark_if_ahead(last, barrier[0])
         return await self._until(lambda: last <= order().last_index and self._majority.ahead.caught_up)
 
