@@ -510,6 +510,13 @@ async def test_a_call_that_nobody_waits_for_any_more_is_not_sent(service: TinySe
     assert [isinstance(answer, CallFailed) for answer in answers].count(True) == 1
 
 
+async def test_a_call_given_up_while_it_connects_is_not_sent(service: TinyService, connect: Connect) -> None:
+    lane, answers = connect(service), list[calls.Answer]()
+    lane.call(post(b"given up"), b"POST", answers.append, lambda: False)
+    await until(lambda: answers)
+    assert answers == [upstream.UNWANTED]
+
+
 async def test_a_connection_given_up_that_fails_later_is_nobodys_fault(
     service: TinyService, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:

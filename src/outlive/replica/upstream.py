@@ -20,6 +20,7 @@ from outlive.protocols.fields import SAFE_METHODS, HttpLimits
 from outlive.replica.calls import Answer, CallFailed, Connection, Fate, connect
 from outlive.replica.service import Service
 
+UNWANTED = CallFailed(Fate.NOT_SENT, "nobody waits for it any more")
 RESTARTING = "the service is being restarted"
 JUST_WOKEN_SECONDS = 5.0
 
@@ -237,6 +238,10 @@ class Upstream:
             connection.abort()
             self._start_queued()
             waiting.done(CallFailed(Fate.NOT_SENT, "the service has ended, or another program listens on its port"))
+        elif not waiting.wanted():
+            connection.abort()  # a service that serves one connection at a time would wait on it
+            self._start_queued()
+            waiting.done(UNWANTED)
         else:
             self._with_room.append(connection)
             self._send(connection, waiting._replace(retry=False))
@@ -251,7 +256,7 @@ class Upstream:
     def _drop_unwanted(self) -> bool:
         """Say whether somebody waits in the queue. Who was given up there would keep the service from all others."""
         while self._queue and not self._queue[0].wanted():
-            self._queue.popleft().done(CallFailed(Fate.NOT_SENT, "nobody waits for it any more"))
+            self._queue.popleft().done(UNWANTED)
         return bool(self._queue)
 
     def _send(self, connection: Connection, waiting: _Waiting) -> None:
