@@ -63,6 +63,19 @@ def test_who_waits_is_told_of_a_restore_that_failed() -> None:
     assert health_commands._why_late(row).endswith("has failed: PUT /snapshot is answered with 500")
 
 
+def test_who_waits_is_told_each_reason_once() -> None:
+    rows = [{"name": name, "state": state} for name, state in (("r1", "down"), ("r2", "paused"), ("r3", "down"))]
+    assert health_commands._by_reason(rows) == "each of r1, r3 is down; r2 is paused"
+
+
+@pytest.mark.parametrize(
+    ("now", "seconds", "is_told"),
+    [("r1 is at 7", 60, False), ("r1 is at 1,200", 1, False), ("r1 is at 1,200", 10, True), ("r2 is at 7", 1, True)],
+)
+def test_who_waits_is_told_new_figures_only_now_and_then(now: str, seconds: int, is_told: bool) -> None:
+    assert health_commands._is_news(now, "r1 is at 7", seconds) == is_told
+
+
 def test_the_doctor_says_why_a_replica_is_rebuilt() -> None:
     row = {"name": "r2", "state": "down", "why_rebuilt": "command 2 (POST /items): body"}
     assert health_commands._state_of(row).hint == row["why_rebuilt"]

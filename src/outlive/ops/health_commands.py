@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import sys
 import time
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -21,8 +23,10 @@ from outlive.ops.options import Admin, Color, DataDir, Format, Listener, Project
 from outlive.replica.letters import LACKS_STATE_HINT
 
 PAUSE_SECONDS = 0.5
+FIGURES_SECONDS = 10.0
 GATHER_SECONDS_MAX = 15.0
 """A host asks all others before it answers."""
+_FIGURE = re.compile(r"\b[0-9][0-9.,]*")
 
 
 def status(
@@ -54,13 +58,13 @@ def wait(
     tls: Tls = None,
 ) -> None:
     """Wait until every replica is ready, and say meanwhile what is missing."""
-    deadline, said = time.monotonic() + timeout, ""
+    deadline, said, said_at = time.monotonic() + timeout, "", 0.0
     while missing := _missing(condition, data_dir, admin, tls, said):
         if time.monotonic() > deadline:
             raise NetworkRefused(f"not {condition} after {timeout:g} s: {missing}", "see `outlive doctor`")
-        if missing != said:
+        if _is_news(missing, said, time.monotonic() - said_at):
             print(f"waiting: {missing}", file=sys.stderr)
-            said = missing
+            said, said_at = missing, time.monotonic()
         time.sleep(PAUSE_SECONDS)
 
 
@@ -119,7 +123,21 @@ def _missing(state: str, data_dir: Path | None, admin: str | None, tls: Path | N
     late = [row for row in rows if row["state"] != state]
     if gone := [row for row in late if row.get("refused_to_start") or row.get("lost_directory")]:
         raise NetworkRefused(f"{gone[0]['name']} has stopped for good", "see `outlive status`")
-    return "; ".join(f"{row['name']} {_why_late(row)}" for row in late)
+    return _by_reason(late)
+
+
+def _by_reason(late: Iterable[view.Row]) -> str:
+    """Give each reason once: it may be the last words of a service that comes up nowhere."""
+    names: dict[str, list[str]] = {}
+    for row in late:
+        names.setdefault(_why_late(row), []).append(row["name"])
+    told = ((("each of " if len(alike) > 1 else "") + ", ".join(alike), why) for why, alike in names.items())
+    return "; ".join(f"{who} {why}" for who, why in told)
+
+
+def _is_news(missing: str, said: str, seconds_since: float) -> bool:
+    """A replay has other figures at each look, so those alone are told only now and then."""
+    return missing != said and (seconds_since >= FIGURES_SECONDS or _FIGURE.split(missing) != _FIGURE.split(said))
 
 
 def _why_late(row: view.Row) -> str:
