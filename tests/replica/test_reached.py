@@ -5,9 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
 from outlive.errors import LogsDiffer
-from outlive.replica.reached import FILE_NAME, Reached, forget_at_rescue
+from outlive.replica.reached import FILE_NAME, UNCHECKED, Reached, forget_at_rescue
 from outlive.replica.wrong_mark import FROM_THE_START, WrongMark
 
 
@@ -42,7 +43,9 @@ def test_neither_an_unknown_digest_nor_a_damaged_file_ends_a_replica(tmp_path: P
     restarted(tmp_path).note(7, b"")
     file = tmp_path / FILE_NAME
     file.write_bytes(file.read_bytes().replace(b"abcd", b"abXd"))
-    restarted(tmp_path).note(7, b"abcd")
+    with capture_logs() as logs:
+        restarted(tmp_path).note(7, b"abcd")
+    assert [entry["event"] for entry in logs] == [UNCHECKED]
     assert not (tmp_path / "outvoted").exists()
 
 

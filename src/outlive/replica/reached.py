@@ -9,7 +9,6 @@ The file is overwritten in place, without an fsync. After a power cut it may tel
 
 from __future__ import annotations
 
-import contextlib
 import os
 import struct
 from pathlib import Path
@@ -29,6 +28,7 @@ FILE_NAME = "reached"
 _LOST = "reached.lost"
 """Tells a rescue that the service contradicts the log. A `wrong_mark` would have the next start delete the evidence."""
 _PLACE = struct.Struct(">Q4s")
+UNCHECKED = "can't be read, so this start does not check that the log still has all that the service got"
 OVERWRITTEN = "this log lacks what it had up to slot %d, and the service may hold that: save its files before a rescue"
 
 
@@ -38,9 +38,7 @@ class Reached:
     def __init__(self, directory: Path, marker: Path) -> None:
         self._file, self._lost, self._marker = directory / FILE_NAME, directory / _LOST, marker
         self._has_warned = False
-        self._slot, self._digest = 0, b""
-        with contextlib.suppress(OSError, struct.error):  # if the file is missing or damaged, nothing is checked
-            self._slot, self._digest = _PLACE.unpack(without_checksum(self._file.read_bytes()))
+        self._slot, self._digest = _read(self._file)
 
     def note(self, slot: Slot, digest: bytes) -> None:
         """Take the digest of the log up to a slot, before the service may get that. Raises LogsDiffer."""
@@ -79,6 +77,16 @@ class Reached:
             if not self._has_warned:
                 self._has_warned = True
                 log.warning("can't be kept", file=str(self._file), why=error.strerror)
+
+
+def _read(file: Path) -> tuple[Slot, bytes]:
+    try:
+        return _PLACE.unpack(without_checksum(file.read_bytes()))
+    except FileNotFoundError:
+        return 0, b""
+    except (OSError, struct.error) as error:
+        log.warning(UNCHECKED, file=str(file), why=str(error))
+        return 0, b""
 
 
 def forget_at_rescue(directory: Path) -> None:
