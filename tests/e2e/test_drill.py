@@ -196,7 +196,7 @@ def test_a_contract_copy_that_has_lost_a_write_is_found_and_gets_it_back(cluster
         with contextlib.closing(sqlite3.connect(noted.cluster.data_dir / f"r{number}/app/notes.db")) as files, files:
             files.execute("UPDATE notes SET text = ? WHERE rowid = 1", (f"lost at r{number}",))
     refusal = json.loads(noted.until_refused().body)
-    assert re.search("their state at .*/text", refusal["title"])
+    assert re.search("their snapshots at .*/text", refusal["title"])
     drop = noted.drop_command(refusal["hint"])
     refused = subprocess.run(drop, capture_output=True, check=False, timeout=30)
     assert b"may lack state" in refused.stderr  # a drill can't tell this from an export that forgets

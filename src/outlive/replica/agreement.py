@@ -163,7 +163,7 @@ class Agreement:
 
     @property
     def median_ms(self) -> int:
-        """The wall clock that most replicas would accept: one clock that is wrong, or steps, moves it by little."""
+        """The median of the wall clocks that are heard: see `Peers.median_ms`."""
         return self._peers.median_ms(self._now_ms())
 
     def restart(self, index: Index) -> None:

@@ -146,7 +146,11 @@ class Peers(dict[ReplicaId, Peer]):
         return any(peer.oldest <= index <= peer.agreed for peer in here) or len(here) < voters // 2
 
     def median_ms(self, own_ms: int) -> int:
-        """Return the median of all wall clocks."""
+        """Return the median of this replica's wall clock and of those that were heard lately.
+
+        Of two it is the slower one. The agreed time never goes back, so a fast clock would do lasting harm. A slow one
+        only makes that time stand still until a third clock is heard.
+        """
         now = self._clock()
         return median_low([own_ms, *(peer.time_ms + round(1000 * (now - peer.heard_at)) for peer in self.here())])
 

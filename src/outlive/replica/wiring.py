@@ -190,7 +190,7 @@ class Copy:
                 self.drill.review = read_back.review
             self.checkpoints.on_taken = self.drill.on_checkpoint
             self.drill.on_parted = lambda parted: majority.disown_state(
-                parted.last, f"their state at {parted.where} ({parted.cause})", parted.equal_until, parted.peer
+                parted.last, f"their snapshots at {parted.where} ({parted.cause})", parted.equal_until, parted.peer
             )
         trimmer = Trimmer(ordering, store, lambda: applier.point, transfer.live)
         trimmer.doubts_snapshots = lambda: transfer.is_log_wanted() or bool(read_back and read_back.misread.found)
