@@ -4,22 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import shutil
 from pathlib import Path
 
 import pytest
 from structlog.testing import capture_logs
 from tests.replica.parts import WORLD, MemoryOrdering, batch_of, command, no_room, until
-from tests.replica.three import ONE, THREE, TWO, Three, answer, digest_of
+from tests.replica.three import ONE, THREE, TWO, Three, answer, digest_of, failed_at_most
 
 from outlive import limits
-from outlive.errors import StorageBroken
-from outlive.replica import kept_ledger, majority
+from outlive.replica import kept_ledger
 from outlive.replica.agreement import FAILS_AGAIN
 from outlive.replica.answers import NOT_EXECUTED, UNKNOWN
 from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.halts import Ruling
-from outlive.replica.kept_ledger import Held
 from outlive.replica.letters import MISSING_STATE, letter
 from outlive.replica.majority import Majority, MajorityOptions, Trouble
 from outlive.replica.notes import Report, Resume, SetAside
@@ -62,42 +59,6 @@ async def test_a_wrong_answer_of_an_earlier_life_is_remembered(tmp_path: Path) -
         three.answer(TWO, index)
     await until(lambda: again.agreement.agreed == 2)
     assert again.wrong.at == 2
-
-
-def failed_at_most(tmp_path: Path) -> Three:
-    """Return replicas of which two have failed at the first command, and done the second."""
-    three = Three(tmp_path, 2)
-    for me in (ONE, TWO):
-        three.answer(me, 1, status=500)
-        three.answer(me, 2)
-    return three
-
-
-async def test_a_rescue_right_after_a_kill_keeps_the_answers_that_have_left(tmp_path: Path) -> None:
-    """Without them the request that failed is executed, and takes the id of the next one."""
-    three = failed_at_most(tmp_path)
-    await until(lambda: three.views[ONE].agreement.may_leave == 2)
-    left = shutil.copytree(tmp_path / "r1", tmp_path / "killed" / "r1")
-    majority.forget_lost_answers(Held(2), left, ())
-    assert Three(left.parent, 2).views[ONE].agreement.is_agreed_failure(1)
-
-
-def test_a_replica_whose_answers_are_gone_may_start_once_it_is_rescued(tmp_path: Path) -> None:
-    with pytest.raises(StorageBroken, match="is gone"):
-        majority.refuse_without_answers(tmp_path / "answers")
-    majority.forget_lost_answers(Held(2), tmp_path / "answers", ())
-    majority.refuse_without_answers(tmp_path / "answers")
-
-
-@pytest.mark.parametrize(("status", "wrong_at"), [(500, 2), (429, 2), (200, 0)])
-async def test_a_copy_whose_lone_failure_is_dropped_counts_as_wrong(tmp_path: Path, status: int, wrong_at: int) -> None:
-    """A rescue drops what is not agreed. A `contract` service would be believed."""
-    three = Three(tmp_path, 3)
-    for index in (1, 2, 3):
-        three.answer(THREE, index, status=status if index == 2 else 200)
-    three.views[THREE].close()
-    majority.forget_lost_answers(Held(3), tmp_path / "r3", ())
-    assert three.start(THREE).wrong.at == wrong_at
 
 
 async def with_other_fields(three: Three, before: dict[ReplicaId, Outcome], after: dict[ReplicaId, Outcome]) -> None:

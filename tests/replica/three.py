@@ -82,3 +82,12 @@ class Way:
         for peer in to:
             if peer in self.three.views:
                 asyncio.get_running_loop().call_soon(self.three.views[peer].agreement.on_message, self.me, payload)
+
+
+def failed_at_most(tmp_path: Path) -> Three:
+    """Return replicas of which two have failed at the first command, and done the second."""
+    three = Three(tmp_path, 2)
+    for me in (ONE, TWO):
+        three.answer(me, 1, status=500)
+        three.answer(me, 2)
+    return three

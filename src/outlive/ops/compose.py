@@ -34,10 +34,11 @@ from outlive.ops.project import with_port
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.protocols.fields import HttpLimits
 from outlive.replica import grace, misread
+from outlive.replica.answers_directory import DIRECTORY_NAME, refuse_without_answers
 from outlive.replica.checkpoints import Schedule
 from outlive.replica.desk import AnswerDesk, World
 from outlive.replica.drivers import CommandDriver, DirectoryDriver, HttpDriver, StateDriver
-from outlive.replica.majority import DIRECTORY_NAME, MajorityOptions, refuse_without_answers
+from outlive.replica.majority import MajorityOptions
 from outlive.replica.options import CopyOptions
 from outlive.replica.place import Place
 from outlive.replica.processes import Processes, processes_of

@@ -22,8 +22,8 @@ from outlive.ops.members import NO_LEADER_HINT
 from outlive.ops.memberships import PAUSE_SECONDS, Cluster, Supervised, Unsupervised, voters
 from outlive.ops.options import Admin, Color, DataDir, Format, Replica, Tls, known_name, run_directory, sidecar_listener
 from outlive.ops.version import Stopped
+from outlive.replica.answers_directory import DIRECTORY_NAME, forget_lost_answers
 from outlive.replica.kept_ledger import Held
-from outlive.replica.majority import DIRECTORY_NAME, forget_lost_answers
 from outlive.replica.stand_in import commands_of
 from outlive.storage.rescue import Rescued, Start
 from outlive.storage.rescue import rescue as rescue_directory

@@ -35,7 +35,7 @@ from outlive.durable import (
 from outlive.errors import StorageBroken
 from outlive.ordering import Delivered
 from outlive.ordering.history import History
-from outlive.replica import majority, misread
+from outlive.replica import answers_directory, misread
 from outlive.replica.difference import Difference, first_difference
 from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.misread import KeptMisread
@@ -109,12 +109,12 @@ class Stopped(NamedTuple):
     @property
     def is_outvoted(self) -> bool:
         """Whether it is known to have another log than most."""
-        return majority.is_outvoted(self.directory / majority.DIRECTORY_NAME)
+        return answers_directory.is_outvoted(self.directory / answers_directory.DIRECTORY_NAME)
 
     @property
     def has_left_out(self) -> bool:
         """Whether its snapshots may lack what a failed request had changed."""
-        return majority.has_left_out(self.directory / majority.DIRECTORY_NAME)
+        return answers_directory.has_left_out(self.directory / answers_directory.DIRECTORY_NAME)
 
     def last_request(self) -> Index:
         """Return the index of the last request in the log. A vote counts: it may have been chosen, and answered."""
@@ -165,7 +165,7 @@ class Stopped(NamedTuple):
 
     def answers(self, noise: Iterable[str]) -> KeptLedger | None:
         """Return its record of answers, if it can start with that."""
-        return majority.kept_answers(self.directory / majority.DIRECTORY_NAME, noise)
+        return answers_directory.kept_answers(self.directory / answers_directory.DIRECTORY_NAME, noise)
 
     def entries(self, after: Slot) -> list[Delivered]:
         """Return the log after a slot, with the last votes: the disk hears late that they are chosen.
@@ -351,7 +351,7 @@ def mark_for_rebuild(home: Path) -> None:
 
     Its index may be in a database server, and outlast the files that are about to go.
     """
-    answers = home / "data" / majority.DIRECTORY_NAME
+    answers = home / "data" / answers_directory.DIRECTORY_NAME
     try:
         for directory in (home, answers.parent, answers):
             directory.mkdir(mode=0o700, exist_ok=True)

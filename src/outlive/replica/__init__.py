@@ -26,6 +26,7 @@ These are for rarer cases. `last_call`, `recalled`, `reached` and `memos` tell t
 `excuses` has the answers that no copy has to give again. `one_copy` answers all reads while copies may differ, and
 `other_log` keeps a contradicted replica away. `strangers` finds other programs on the service's port. `cross_check`
 tries an export before a restart, `drill_verdict` judges a drill, and `fatal_reads` finds samples that end the service.
+The `answers_directory` of a stopped replica is read before a restart, and cut back by a rescue.
 
 Nothing here knows how the order comes about.
 """

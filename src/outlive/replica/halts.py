@@ -80,7 +80,10 @@ class Halts:
 
     def of(self, index: Index) -> Ruling | None:
         """Return because of what the command at `index` is refused, None if it is not."""
-        return next((halt.ruling for halt in self._all if halt.first <= index <= halt.last), None)
+        for halt in self._all:  # asked for each command, and a generator would cost more than all the rest
+            if halt.first <= index <= halt.last:
+                return halt.ruling
+        return None
 
     def is_in_force(self, blamed: Index) -> bool:
         """Say whether writes are refused because of the command at `blamed`."""

@@ -11,10 +11,9 @@ It also sees to what a copy must know after a crash: its `last_call`, and for a 
 from __future__ import annotations
 
 import asyncio
-import functools
 import re
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from pathlib import Path
 from typing import Literal, NamedTuple
 
@@ -40,29 +39,25 @@ from outlive.replica.answers import (
     may_be_transient,
     status_of,
 )
+from outlive.replica.answers_directory import LEDGER, LEFT_OUT, REPORTS
 from outlive.replica.broken_off import broken_off
 from outlive.replica.histories import Histories, Logs
-from outlive.replica.kept_ledger import OUTVOTED, Held, KeptLedger, cut_file, refuse_if_missing
-from outlive.replica.last_call import FILE_NAME as LAST_CALL
+from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.last_call import LastCall, SentCommand
 from outlive.replica.letters import Letter, letter, request_line
 from outlive.replica.loading import Loading
 from outlive.replica.memos import read_memo, write_memo
 from outlive.replica.notes import FOR_EVER, LogAhead, SetAside, Unrepeatable
 from outlive.replica.peers import PeerChannel
-from outlive.replica.reached import Reached, forget_at_rescue
+from outlive.replica.reached import Reached
 from outlive.replica.recalled import Recalled
 from outlive.replica.retrials import IN_A_REPLAY
 from outlive.replica.rulings import Rulings
 from outlive.replica.sessions import SessionTable, Verdict
-from outlive.replica.wrong_mark import WrongMark, mark_stopped
+from outlive.replica.wrong_mark import WrongMark
 from outlive.types import Command, Index, Membership, Outcome, ReplicaId, Slot
 
 log = structlog.get_logger(room="replica")
-
-DIRECTORY_NAME = "answers"
-"""What a replica answered, and has to stand by, is there beside its log."""
-_LEDGER, _REPORTS, _LEFT_OUT = "ledger", "reports", "left-out"
 
 
 class MajorityOptions(NamedTuple):
@@ -174,11 +169,11 @@ class Majority:
         if not directory.exists():
             directory.mkdir()
             fsync_path(directory.parent)
-        ledger = self._ledger = KeptLedger(directory / _LEDGER, self.digest_of.kind, first_life=options.first_life)
+        ledger = self._ledger = KeptLedger(directory / LEDGER, self.digest_of.kind, first_life=options.first_life)
         self.recalled = Recalled(directory, ledger.last)
         self.last_call = LastCall(directory, is_kept=not options.first_life)
         self.agreement = Agreement(me, channel, self.ahead, now_ms, ledger, wait=options.wait)
-        self.rulings = Rulings(me, ordering, self.ahead, self.agreement, directory / _REPORTS, new_id)
+        self.rulings = Rulings(me, ordering, self.ahead, self.agreement, directory / REPORTS, new_id)
         self.histories = Histories(me, lambda: self.ahead.electorate, self._settled, _parted)
         self.logs = Logs(me, lambda: self.ahead.electorate, channel.peers, ledger.outvoted)
         self._open: deque[Answered] = deque()
@@ -198,7 +193,7 @@ class Majority:
         """The last command that was set aside after this copy had answered it. A rebuild takes long to get there."""
         self.rebuilds_failed = False
         """Rebuilds have not helped this copy, and it has not been ready since."""
-        self.first_left_out = read_memo(directory / _LEFT_OUT, Index) or 0
+        self.first_left_out = read_memo(directory / LEFT_OUT, Index) or 0
         """By a replay here, in any life: later snapshots hold what came of that. Only the operator clears it."""
         self.first_weakened = ledger.first_weakened(self.agreement.agreed)
         """The first success from before a change of the ignored fields that was not agreed when this sidecar began."""
@@ -286,19 +281,31 @@ class Majority:
         its answer is forgotten, and a success where that broke off.
         """
         self._ledger.refuse_other_request(index, command.request_id)
+        self._note_answer(Answered(index, command, outcome), digest)
+        if status_of(digest) < 300:
+            self._vote(index, digest, more=more)
+        elif outcome.status >= 500 and self.loading.may_explain(
+            index, digest, in_doubt=self._is_in_doubt(index, digest)
+        ):
+            self._withhold(index, outcome.status)
+        else:
+            self._warn_of_possible_loss(index, command, outcome, digest)
+            self._vote(index, digest, more=more)
+
+    def _note_answer(self, answered: Answered, digest: bytes) -> None:
+        """Tell those who follow this copy's answers, whether or not the peers will hear of this one."""
+        index, command, _ = answered
         if index == self.last_call.call.index:
             self.last_call.write(SentCommand())
-        self._hold_until_agreed(Answered(index, command, outcome))
+        self._hold_until_agreed(answered)
         for retrial in self.rulings.retrials.values():
             retrial.take(index, command, digest)
         if not command.is_note:
             self.loading.note_answer(index, digest)
-        if outcome.status >= 500 and self.loading.may_explain(index, digest, in_doubt=self._is_in_doubt(index, digest)):
-            self._withhold(index, outcome.status)
-            return
-        if status_of(digest) >= 300:
-            self._warn_of_possible_loss(index, command, outcome, digest)
-        self.agreement.record(index, digest, more=more)  # the step that a healthy write is here for
+
+    def _vote(self, index: Index, digest: bytes, *, more: bool) -> None:
+        """Have an answer told to the peers and compared with theirs."""
+        self.agreement.record(index, digest, more=more)
         self._keep_new_failures()
         self._remember_omission()
         if self.agreement.in_contract_state:
@@ -368,7 +375,7 @@ class Majority:
     def _remember_omission(self) -> None:
         if self.agreement.omissions.in_this_replay and not self.first_left_out and (first := self.first_omission):
             self.first_left_out = first
-            write_memo(self.directory / _LEFT_OUT, first)
+            write_memo(self.directory / LEFT_OUT, first)
 
     def _keep_new_failures(self) -> None:
         """Hold later replays to the failures of a retrial, once a majority has confirmed that.
@@ -550,44 +557,6 @@ class Majority:
         if self.last_sent() >= index:
             self.agreement.mark_as_differing(index)
             self.on_rebuild(Trouble(index, why))
-
-
-def refuse_without_answers(directory: Path) -> None:
-    """Raise StorageBroken if the answers of a replica that has a log are gone."""
-    refuse_if_missing(directory / _LEDGER)
-
-
-def kept_answers(directory: Path, noise: Iterable[str]) -> KeptLedger | None:
-    """Return the ledger of a stopped replica. None if it can't start with that: its sidecar says why."""
-    try:
-        return KeptLedger(directory / _LEDGER, AnswerDigest(noise).kind, first_life=False)
-    except (StorageBroken, OSError):
-        return None
-
-
-def is_outvoted(directory: Path) -> bool:
-    """Say whether a stopped replica is known to have another log than most."""
-    return (directory / _LEDGER).with_suffix(OUTVOTED).exists()
-
-
-def has_left_out(directory: Path) -> bool:
-    """Say whether a replay at a stopped replica has left out a command that had failed."""
-    return (directory / _LEFT_OUT).exists()
-
-
-def forget_lost_answers(held: Held, directory: Path, noise: Iterable[str]) -> None:
-    """Drop the answers to commands that a rescued replica lacks, for others take their places. Raises OSError.
-
-    The answers to those that it has `held` stay, as far as they were agreed.
-    Without them a replay would execute what had failed, and give its ids to other requests. A `contract` service is
-    rebuilt if a failure goes: its index would pass for proof that it has the command.
-    """
-    directory.mkdir(exist_ok=True)
-    fsync_path(directory.parent)
-    (directory / _REPORTS).unlink(missing_ok=True)  # they were promises to replicas that are gone
-    (directory / LAST_CALL).unlink(missing_ok=True)
-    forget_at_rescue(directory)
-    cut_file(directory / _LEDGER, AnswerDigest(noise).kind, held, functools.partial(mark_stopped, directory))
 
 
 def _parted(index: Index) -> StorageBroken:

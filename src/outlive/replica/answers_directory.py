@@ -1,0 +1,60 @@
+"""The directory in which a replica keeps its answers, and what is done with it while the replica is stopped.
+
+A running replica's `Majority` owns it.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterable
+from pathlib import Path
+
+from outlive.durable import fsync_path
+from outlive.errors import StorageBroken
+from outlive.replica.answers import AnswerDigest
+from outlive.replica.kept_ledger import OUTVOTED, Held, KeptLedger, cut_file, refuse_if_missing
+from outlive.replica.last_call import FILE_NAME as LAST_CALL
+from outlive.replica.reached import forget_at_rescue
+from outlive.replica.wrong_mark import mark_stopped
+
+DIRECTORY_NAME = "answers"
+"""It is beside the replica's log."""
+LEDGER, REPORTS, LEFT_OUT = "ledger", "reports", "left-out"
+
+
+def refuse_without_answers(directory: Path) -> None:
+    """Raise StorageBroken if the answers of a replica that has a log are gone."""
+    refuse_if_missing(directory / LEDGER)
+
+
+def kept_answers(directory: Path, noise: Iterable[str]) -> KeptLedger | None:
+    """Return the ledger of a stopped replica. None if it can't start with that: its sidecar says why."""
+    try:
+        return KeptLedger(directory / LEDGER, AnswerDigest(noise).kind, first_life=False)
+    except (StorageBroken, OSError):
+        return None
+
+
+def is_outvoted(directory: Path) -> bool:
+    """Say whether a stopped replica is known to have another log than most."""
+    return (directory / LEDGER).with_suffix(OUTVOTED).exists()
+
+
+def has_left_out(directory: Path) -> bool:
+    """Say whether a replay at a stopped replica has left out a command that had failed."""
+    return (directory / LEFT_OUT).exists()
+
+
+def forget_lost_answers(held: Held, directory: Path, noise: Iterable[str]) -> None:
+    """Drop the answers to commands that a rescued replica lacks, for others take their places. Raises OSError.
+
+    The answers to those that it has `held` stay, as far as they were agreed.
+    Without them a replay would execute what had failed, and give its ids to other requests. A `contract` service is
+    rebuilt if a failure goes: its index would pass for proof that it has the command.
+    """
+    directory.mkdir(exist_ok=True)
+    fsync_path(directory.parent)
+    (directory / REPORTS).unlink(missing_ok=True)  # they were promises to replicas that are gone
+    (directory / LAST_CALL).unlink(missing_ok=True)
+    forget_at_rescue(directory)
+    cut_file(directory / LEDGER, AnswerDigest(noise).kind, held, functools.partial(mark_stopped, directory))
