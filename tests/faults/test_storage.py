@@ -22,11 +22,16 @@ from tests.faults.load import Load
 from tests.faults.network import run
 from tests.faults.strace import COMMIT, FAILS, FULL, KILLS, sabotage, slowed
 
-from outlive.config import Consensus, SidecarConfig
+from outlive.config import Consensus, SidecarConfig, SnapshotConfig
+from outlive.consensus.core import Persist
 from outlive.errors import IdentityRefused, StorageBroken
+from outlive.ops.compose import identity
 from outlive.storage.environment import DATA_NAME
-from outlive.storage.identity import STORE_NAME
+from outlive.storage.identity import STORE_NAME, claimed_mode
+from outlive.storage.lmdb import LmdbStore
 from outlive.strict_toml import dump
+from outlive.types import Vote
+from outlive.wire import decode_batch, encode_batch, encode_command
 
 pytestmark = pytest.mark.slow
 
@@ -170,6 +175,23 @@ class ContractLab(Lab):
             for path in paths:
                 assert client.write(path, b"a note").status == (500 if path == "/fail" else 200)
 
+    def keeps_state_at_rescue(self, number: int) -> bool:
+        """Rescue a stopped replica and start it. Say whether its service goes on from its own state."""
+        settings = self.home(number) / "sidecar.toml"
+        run(sys.executable, "-m", "outlive", "members", "rescue", "--config", str(settings), "--majority-is-lost")
+        settings.write_text(dump(msgspec.structs.replace(self.config(number), epoch=2)))
+        logged = len(self.log(number))
+        self.start(number)
+        self.ready(number)
+        return "goes on from its own state" in self.log(number)[logged:]
+
+
+class CheckpointedLab(ContractLab):
+    """It takes a snapshot every five commands."""
+
+    def config(self, number: int) -> SidecarConfig:
+        return msgspec.structs.replace(super().config(number), snapshot=SnapshotConfig("http", entries=5, drill=False))
+
 
 @pytest.mark.parametrize(
     ("lost", "instead", "why"),
@@ -208,13 +230,24 @@ def test_a_failed_request_hides_no_fork_of_the_log(
             assert why in lab.log(number)
         assert not lab.troubles()
         lab.kill(*lab.running())
-        settings = lab.home(1) / "sidecar.toml"
-        run(sys.executable, "-m", "outlive", "members", "rescue", "--config", str(settings), "--majority-is-lost")
-        settings.write_text(dump(msgspec.structs.replace(lab.config(1), epoch=2)))
-        logged = len(lab.log(1))
-        lab.start(1)
-        lab.ready(1)  # as the docs advise, to see what this side has
-        assert ("goes on from its own state" in lab.log(1)[logged:]) == ("lacks" not in why)
+        assert lab.keeps_state_at_rescue(1) == ("lacks" not in why)  # as the docs advise, to see what this side has
+
+
+@pytest.mark.parametrize("on_disk", ["a note", "a plan"])
+def test_a_rescued_service_holds_what_its_log_has(tmp_path: Path, on_disk: str) -> None:
+    """A slot is executed once it is known to be chosen. A slow disk may still hold an older vote there."""
+    with closing(CheckpointedLab(tmp_path)) as lab, lab.up():
+        lab.post(1, *["/notes"] * 7)
+        lab.kill(1, 2, 3)
+        with closing(LmdbStore(lab.data(1), identity(lab.config(1)), claimed_mode(lab.data(1)))) as store:
+            stored = store.recover()
+            slot, vote = max(stored.votes.items())
+            (command,) = decode_batch(vote.batch)
+            batch = encode_batch([encode_command(msgspec.structs.replace(command, body=on_disk.encode()))])
+            store.commit([Persist(1, stored.promised, [(slot, Vote(vote.ballot, batch))], stored.chosen)])
+        assert lab.keeps_state_at_rescue(1) == (on_disk == "a note")
+        with Client(lab.url(1)) as client:
+            assert msgspec.json.decode(client.ask("GET", "/notes").body)[6:] == [{"text": on_disk}]
 
 
 def write(lab: Lab, number: int, count: int) -> None:

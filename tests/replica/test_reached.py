@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from outlive.errors import LogsDiffer
-from outlive.replica.reached import FILE_NAME, UNCHECKED, Reached, forget_at_rescue
+from outlive.replica.reached import FILE_NAME, UNCHECKED, Reached, check_at_rescue
 from outlive.replica.wrong_mark import FROM_THE_START, WrongMark
 
 
@@ -24,7 +24,7 @@ def test_a_replay_that_is_cut_short_does_not_forget_how_far_the_service_got(tmp_
         restarted(tmp_path).note(7, b"else")
     assert (tmp_path / "outvoted").exists()
     assert not WrongMark(tmp_path).at, "a start without the marker must not delete what only this service has"
-    forget_at_rescue(tmp_path)
+    check_at_rescue(tmp_path, {7: b"else"}.__getitem__)
     assert WrongMark(tmp_path).at == FROM_THE_START
 
 
@@ -33,7 +33,7 @@ def test_a_service_that_was_rebuilt_or_rescued_is_not_held_to_the_old_log(tmp_pa
     reached.note(7, b"abcd")
     reached.reset()
     restarted(tmp_path).note(7, b"else")
-    forget_at_rescue(tmp_path)
+    check_at_rescue(tmp_path, {7: b"else"}.__getitem__)
     restarted(tmp_path).note(7, b"more")
     assert not WrongMark(tmp_path).at
 
@@ -55,6 +55,6 @@ def test_a_log_that_gets_its_last_slots_back_leaves_nothing_against_the_service(
         restarted(tmp_path).note_end(6)
     restarted(tmp_path).note_end(7)
     restarted(tmp_path).note(7, b"abcd")
-    forget_at_rescue(tmp_path)
+    check_at_rescue(tmp_path, {7: b"abcd"}.__getitem__)
     assert not WrongMark(tmp_path).at
     assert not (tmp_path / "outvoted").exists()

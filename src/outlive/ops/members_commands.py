@@ -24,6 +24,7 @@ from outlive.ops.options import Admin, Color, DataDir, Format, Replica, Tls, kno
 from outlive.ops.version import Stopped
 from outlive.replica.answers_directory import DIRECTORY_NAME, forget_lost_answers
 from outlive.replica.kept_ledger import Held
+from outlive.replica.reached import check_at_rescue
 from outlive.replica.stand_in import commands_of
 from outlive.storage.rescue import Rescued, Start
 from outlive.storage.rescue import rescue as rescue_directory
@@ -143,6 +144,7 @@ def _rescue(config: SidecarConfig) -> Rescued:
     in_doubt = commands_of(replica.entries(replica.log_start())) if replica.is_outvoted else ()
     held = Held(*replica.known(), ((index, command.request_id) for index, command in in_doubt))
     try:
+        check_at_rescue(directory / DIRECTORY_NAME, replica.log_digest)
         forget_lost_answers(held, directory / DIRECTORY_NAME, config.ignored_fields)
     except OSError as error:
         raise StorageBroken(f"{error.strerror} - {error.filename}", "mend that, and rescue it again") from error

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import functools
 import hashlib
 import itertools
 import os
@@ -37,6 +38,7 @@ from outlive.ordering import Delivered
 from outlive.ordering.history import History
 from outlive.replica import answers_directory, misread
 from outlive.replica.difference import Difference, first_difference
+from outlive.replica.histories import EMPTY_LOG, extend_log_digest
 from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.misread import KeptMisread
 from outlive.replica.other_log import outvoted
@@ -172,15 +174,26 @@ class Stopped(NamedTuple):
 
         Raises LogTrimmed if it starts later than that.
         """
+        return [*self._entries(after)]
+
+    def log_digest(self, until: Slot) -> bytes:
+        """Return the digest of the log up to a slot, or to its end if that comes first; nothing if it is not known."""
+        snapshot = self.snapshot(until)
+        start, digest = (snapshot.slot, snapshot.manifest.facts.log_digest) if snapshot else (0, EMPTY_LOG)
+        if start < self.log_start():
+            return b""
+        batches = (entry.batch for entry in self._entries(start) if entry.point <= until)
+        return functools.reduce(extend_log_digest, batches, digest)
+
+    def _entries(self, after: Slot) -> Iterator[Delivered]:
         with self._store() as store:
             recovered = store.recover()
             history = History(store, recovered.base, recovered.chosen)
             while vote := recovered.votes.get(history.last + 1):
                 history.append(history.last + 1, vote.batch, recovered.chosen)
-            log: list[Delivered] = []
-            while part := history.entries(log[-1].point if log else after):
-                log += part
-        return log
+            while part := history.entries(after):
+                yield from part
+                after = part[-1].point
 
     def needs_other_driver(self, driver: str, *, drops_log: bool) -> str | None:
         """Return by which driver its state was taken, if that is another one and can't be done without.

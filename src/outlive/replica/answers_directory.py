@@ -14,7 +14,6 @@ from outlive.errors import StorageBroken
 from outlive.replica.answers import AnswerDigest
 from outlive.replica.kept_ledger import OUTVOTED, Held, KeptLedger, cut_file, refuse_if_missing
 from outlive.replica.last_call import FILE_NAME as LAST_CALL
-from outlive.replica.reached import forget_at_rescue
 from outlive.replica.wrong_mark import mark_stopped
 
 DIRECTORY_NAME = "answers"
@@ -56,5 +55,4 @@ def forget_lost_answers(held: Held, directory: Path, noise: Iterable[str]) -> No
     fsync_path(directory.parent)
     (directory / REPORTS).unlink(missing_ok=True)  # they were promises to replicas that are gone
     (directory / LAST_CALL).unlink(missing_ok=True)
-    forget_at_rescue(directory)
     cut_file(directory / LEDGER, AnswerDigest(noise).kind, held, functools.partial(mark_stopped, directory))

@@ -11,13 +11,14 @@ from __future__ import annotations
 
 import os
 import struct
+from collections.abc import Callable
 from pathlib import Path
 
 import structlog
 
 from outlive.durable import with_checksum, without_checksum
 from outlive.errors import LogsDiffer
-from outlive.replica.memos import remove_memo, write_memo
+from outlive.replica.memos import remove_memo
 from outlive.replica.other_log import outvoted
 from outlive.replica.wrong_mark import FROM_THE_START, mark_stopped
 from outlive.types import Slot
@@ -25,10 +26,9 @@ from outlive.types import Slot
 log = structlog.get_logger(room="replica")
 
 FILE_NAME = "reached"
-_LOST = "reached.lost"
-"""Tells a rescue that the service contradicts the log. A `wrong_mark` would have the next start delete the evidence."""
 _PLACE = struct.Struct(">Q4s")
-UNCHECKED = "can't be read, so this start does not check that the log still has all that the service got"
+UNCHECKED = "can't be read, so the log is not checked against what the service got"
+REBUILT = "the service may hold what this log lacks, so the next start rebuilds it: save its files first"
 OVERWRITTEN = "this log lacks what it had up to slot %d, and the service may hold that: save its files before a rescue"
 
 
@@ -36,7 +36,7 @@ class Reached:
     """That place for one replica, kept in `directory`. `marker` keeps the replica away if its log has changed there."""
 
     def __init__(self, directory: Path, marker: Path) -> None:
-        self._file, self._lost, self._marker = directory / FILE_NAME, directory / _LOST, marker
+        self._file, self._marker = directory / FILE_NAME, marker
         self._has_warned = False
         self._slot, self._digest = _read(self._file)
 
@@ -47,10 +47,7 @@ class Reached:
         if slot > self._slot:
             self._slot, self._digest = slot, digest
             self._write(with_checksum(_PLACE.pack(slot, digest)))
-        elif digest == self._digest:
-            remove_memo(self._lost)
-        else:
-            write_memo(self._lost, slot)
+        elif digest != self._digest:  # no `wrong_mark`: with that, the next start would delete the evidence
             raise outvoted(self._marker, OVERWRITTEN % slot)
 
     def note_end(self, end: Slot) -> None:
@@ -60,14 +57,12 @@ class Reached:
         the slots may still be votes here, which the next election gets back.
         """
         if end < self._slot:
-            write_memo(self._lost, self._slot)
             raise LogsDiffer(OVERWRITTEN % self._slot)
 
     def reset(self) -> None:
         """Forget it: the service was rebuilt, and holds nothing but what the present log has."""
         self._slot, self._digest = 0, b""
         remove_memo(self._file)
-        remove_memo(self._lost)
 
     def _write(self, content: bytes) -> None:
         try:
@@ -89,9 +84,14 @@ def _read(file: Path) -> tuple[Slot, bytes]:
         return 0, b""
 
 
-def forget_at_rescue(directory: Path) -> None:
-    """A rescue may change the last votes. A service that contradicts the log is rebuilt then. Raises OSError."""
-    if (directory / _LOST).exists():
+def check_at_rescue(directory: Path, log_digest: Callable[[Slot], bytes]) -> None:
+    """Have the service rebuilt, unless the rescued log is seen to have all that it got. Raises OSError.
+
+    The log may contradict it although no start has noticed that. A slot is executed as soon as it is known to be
+    chosen, while this disk may still hold an older vote there. A rescue chooses that vote.
+    """
+    slot, digest = _read(directory / FILE_NAME)
+    if slot and log_digest(slot) != digest:
+        log.warning(REBUILT, slot=slot)
         mark_stopped(directory, FROM_THE_START)
-    for name in (FILE_NAME, _LOST):
-        (directory / name).unlink(missing_ok=True)
+    (directory / FILE_NAME).unlink(missing_ok=True)

@@ -15,7 +15,7 @@ sidecar.
     such a failure is dropped by a rescue                           `forget_lost_answers`
     other `ignored_fields` leave a success of its own uncompared    `Starter._mark_if_weakened`
     it tells an index that the log has not reached                  `Starter._mark_if_ahead`
-    it is rescued, and the log has lost a command that it got       `forget_lost_answers`
+    it is rescued, and the log has lost a command that it got       `check_at_rescue`, `forget_lost_answers`
     a rebuild begins, in any mode: `HALF_BUILT`                     `Starter._rebuild`
     its files are moved away while it is stopped: `HALF_BUILT`      `ops/version.py`
 
