@@ -127,7 +127,7 @@ SESSION_WINDOW = 131_072
 """Index positions for which a stored outcome answers a retry (P4)."""
 
 SESSION_BYTES_MAX = 64 * 1024 * 1024
-"""Bytes of stored outcomes; the oldest go first. Counted from outcomes alone, so that replicas evict the same ones."""
+"""Bytes of stored outcomes; the oldest go first. Only what copies compare counts, so as a rule they evict alike."""
 
 REFUSAL_BYTES_KEPT = 1024
 """A longer answer with 4xx or 5xx is stored without its head and body: those are not the same everywhere, so they can't

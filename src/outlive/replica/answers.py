@@ -136,7 +136,7 @@ class AnswerDigest:
         return status + _NO_REQUEST + fields + blake2b(self._shared(outcome.body), digest_size=_BODY_BYTES).digest()
 
     def shared_bytes(self, outcome: Outcome) -> int:
-        """Return what an answer counts for when outcomes are stored: it has to be the same at every copy."""
+        """Return what an answer counts for when outcomes are stored: only the parts that copies compare."""
         if outcome.status >= 400:
             return limits.REFUSAL_BYTES_KEPT
         return self._head(outcome.head)[1] + len(self._shared(outcome.body))

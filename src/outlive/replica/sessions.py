@@ -41,7 +41,9 @@ class Session(msgspec.Struct, frozen=True, array_like=True, gc=False):
     fingerprint: bytes
     outcome: Outcome
     weight: int
-    """By which it is forgotten: the same at every copy, but less at one that has lost the answer."""
+    """By which it is forgotten. It is less at a copy that has lost the answer, or ignores more of its fields.
+
+    One copy may then answer a retry that another refuses as too old. Neither executes it: the tombstone stays."""
 
 
 class Verdict(NamedTuple):
@@ -160,7 +162,7 @@ class SessionTable:
     def store(self, index: Index, command: Command, outcome: Outcome, shared_bytes: int = 0) -> None:
         """Remember an execution, and forget what its position or its size pushes out.
 
-        `shared_bytes` is what the outcome counts for, at every copy.
+        `shared_bytes` is what the outcome counts for: see `Session.weight`.
         """
         if outcome.status >= 400 and len(outcome.head) + len(outcome.body) > limits.REFUSAL_BYTES_KEPT:
             outcome = Outcome(outcome.status, b"", b"")

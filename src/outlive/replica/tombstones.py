@@ -3,7 +3,7 @@
 A client may come back with a key much later, so there are millions of them: a plain set would take twice the memory,
 and seconds to load. Every id lies in two strings of bytes: in a bucket, where it is searched for, and in a block of ids
 in the order in which they came. The oldest block is forgotten as a whole, at the same place of the log by every
-replica, or later by one that has lost answers.
+replica, or later by one that counts its answers for less (`Session.weight`).
 """
 
 from __future__ import annotations
