@@ -242,7 +242,7 @@ def test_a_later_snapshot_does_not_excuse_a_log_that_leads_elsewhere(tmp_path: P
     assert "not what the log leads to" in note
 
 
-@pytest.mark.parametrize(("second", "last", "start"), [("new", 9, 1), ("other", 9, 3), ("new", 2000, 3)])
+@pytest.mark.parametrize(("second", "last", "start"), [("new", 2000, 1), ("other", 9, 3), ("new", 30_000, 3)])
 def test_the_check_goes_back_to_the_deployed_snapshot(tmp_path: Path, second: str, last: int, start: int) -> None:
     """Not over the writes of another version, nor if that is far."""
     store = SnapshotStore(tmp_path, CLUSTER)
@@ -250,4 +250,13 @@ def test_the_check_goes_back_to_the_deployed_snapshot(tmp_path: Path, second: st
         made(store, slot, version=version) for slot, version in {1: "old", 2: second, 3: "new", last: "new"}.items()
     ]
     found = _start_for(given[-1], given[::-1], log_start=1)
+    assert (found and found.slot) == start
+
+
+@pytest.mark.parametrize(("log_start", "start"), [(0, None), (1, 1500)])
+def test_an_untried_export_is_checked_from_the_beginning(tmp_path: Path, log_start: int, start: int | None) -> None:
+    """Stand-ins that start from a snapshot would both lack what it forgets."""
+    store = SnapshotStore(tmp_path, CLUSTER)
+    given = [made(store, slot, version="one") for slot in (1, 1500, 2000)]
+    found = _start_for(given[-1], given[::-1], log_start)
     assert (found and found.slot) == start

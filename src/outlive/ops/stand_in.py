@@ -165,12 +165,16 @@ def _start_for(end: Snapshot, given: Sequence[Snapshot], log_start: Slot) -> Sna
     It is the earliest start of the same version within CHECKED_COMMANDS, or else the snapshot before. The snapshot that
     it was deployed on is such a start. Any later one of another version may lack state, which both stand-ins would then
     lack too. If the one before is such, they start as far back as the log reaches, as the living copy may have.
+
+    Until the log is cut at a snapshot of this version, its export is untried, and any of its snapshots may lack state.
+    So the check then goes back as far as it may have to with the default interval between snapshots.
     """
     earlier = [snapshot for snapshot in given if log_start <= snapshot.slot and snapshot.index < end.index]
     own = [*itertools.takewhile(lambda one: one.manifest.version == end.manifest.version, earlier)]
     first = earlier[-1] if earlier and log_start else None
     is_own_log = all(one in own or (log_start and one.slot == log_start) for one in earlier)
-    if not own or (is_own_log and end.index - (first.index if first else 0) <= CHECKED_COMMANDS):
+    reach = CHECKED_COMMANDS if first in own else limits.CHECKPOINT_ENTRIES
+    if not own or (is_own_log and end.index - (first.index if first else 0) <= reach):
         return first
     return next((one for one in reversed(own) if end.index - one.index <= CHECKED_COMMANDS), own[0])
 
