@@ -113,6 +113,7 @@ async def test_an_answer_in_chunks_is_taken(service: TinyService) -> None:
     [
         (raw(http(b"", 500)), "answered with 500"),
         (raw(http(b"", 204)), "answered with 204"),
+        (raw(http(b"", 404)), "answered with 404 - add a GET"),
         (raw(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nstate", close=True), "broke off, 4 bytes before its end"),
         (raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\nstate", close=True), "IncompleteRead"),
         (raw(b"HTTP/1.1 200 OK\r\n\r\nstate", close=True), "neither Content-Length nor chunks"),

@@ -23,9 +23,9 @@ app = typer.Typer(
 
 INCOMPLETE = "warning: this list is from a copy that is not ready, and there may be more - see `outlive status`"
 SILENT_HINT = (
-    "if a `silent` request is quick as a rule, an earlier one may have left the service hanging, as by a lock that it"
-    " kept; then each replay does so too, and dropping the silent one won't help: mend the service, and run it with"
-    " --keep-log"
+    "if a `silent` request is just slow, raise --call-seconds; if it is quick as a rule, an earlier one may have left"
+    " the service hanging, as by a lock that it kept; then each replay does so too, and dropping the silent one won't"
+    " help: mend the service, and run it with --keep-log"
 )
 
 Index = Annotated[int, typer.Argument(min=1, help="Its number, as `outlive deadletter list` shows it.")]

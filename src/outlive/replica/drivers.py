@@ -35,6 +35,7 @@ from outlive.durable import attributes, below, fsync_path, remove_tree, walk
 from outlive.errors import Misbehaviour
 from outlive.replica.processes import MARK, Processes
 
+NO_ROUTE_HINT = "add a GET that gives out all state, and a PUT that takes it back: see docs/new-version.md"
 PIECE_BYTES = 64 * 1024
 NAME_BYTES_MAX = 3800
 """Of a path in a directory's state. Linux allows 4,095, which has to hold the directory of a restore or a drill too."""
@@ -127,6 +128,8 @@ class HttpDriver:
         with self._exchange("GET", self._get) as connection:
             connection.request("GET", self._get)
             response = connection.getresponse()
+            if response.status == http.HTTPStatus.NOT_FOUND:
+                raise Misbehaviour(f"GET {self._get} is answered with 404", NO_ROUTE_HINT)
             if response.status != http.HTTPStatus.OK:
                 raise Misbehaviour(f"GET {self._get} is answered with {response.status}")
             if not response.chunked and response.length is None:
