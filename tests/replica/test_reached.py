@@ -41,6 +41,9 @@ def test_a_service_that_was_rebuilt_or_rescued_is_not_held_to_the_old_log(tmp_pa
 def test_neither_an_unknown_digest_nor_a_damaged_file_ends_a_replica(tmp_path: Path) -> None:
     restarted(tmp_path).note(7, b"abcd")
     restarted(tmp_path).note(7, b"")
+    check_at_rescue(tmp_path, lambda slot: b"")
+    assert not WrongMark(tmp_path).at
+    restarted(tmp_path).note(7, b"abcd")
     file = tmp_path / FILE_NAME
     file.write_bytes(file.read_bytes().replace(b"abcd", b"abXd"))
     with capture_logs() as logs:

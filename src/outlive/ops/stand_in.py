@@ -159,7 +159,9 @@ async def _cross_checked(
     return await cross_check(stand_in, start, end, log, errors, later)
 
 
-def _start_for(end: Snapshot, given: Sequence[Snapshot], log_start: Slot) -> Snapshot | None:
+def _start_for(
+    end: Snapshot, given: Sequence[Snapshot], log_start: Slot, untried_reach: int = limits.CHECKPOINT_ENTRIES
+) -> Snapshot | None:
     """Return the snapshot from which `end` is checked; None for the beginning of the log.
 
     It is the earliest start of the same version within CHECKED_COMMANDS, or else the snapshot before. The snapshot that
@@ -167,23 +169,26 @@ def _start_for(end: Snapshot, given: Sequence[Snapshot], log_start: Slot) -> Sna
     lack too. If the one before is such, they start as far back as the log reaches, as the living copy may have.
 
     Until the log is cut at a snapshot of this version, its export is untried, and any of its snapshots may lack state.
-    So the check then goes back as far as it may have to with the default interval between snapshots.
+    So the check then starts with the log, if that is within `untried_reach`.
     """
     earlier = [snapshot for snapshot in given if log_start <= snapshot.slot and snapshot.index < end.index]
     own = [*itertools.takewhile(lambda one: one.manifest.version == end.manifest.version, earlier)]
     first = earlier[-1] if earlier and log_start else None
     is_own_log = all(one in own or (log_start and one.slot == log_start) for one in earlier)
-    reach = CHECKED_COMMANDS if first in own else limits.CHECKPOINT_ENTRIES
+    reach = CHECKED_COMMANDS if first in own else untried_reach
     if not own or (is_own_log and end.index - (first.index if first else 0) <= reach):
         return first
     return next((one for one in reversed(own) if end.index - one.index <= CHECKED_COMMANDS), own[0])
 
 
 def _start_of_newcomer(end: Snapshot, given: Sequence[Snapshot], log_start: Slot) -> Snapshot | None:
-    """As `_start_for`, but the start of the log if that is within CHECKED_COMMANDS, whichever version ran there."""
+    """As `_start_for`, but the start of the log if that is within CHECKED_COMMANDS, whichever version ran there.
+
+    It goes no further for an untried export: it is not about that, and has less time.
+    """
     first = next((one for one in given if log_start and one.slot == log_start), None)
     is_near = end.index - (first.index if first else 0) <= CHECKED_COMMANDS
-    return first if is_near and (first or not log_start) else _start_for(end, given, log_start)
+    return first if is_near and (first or not log_start) else _start_for(end, given, log_start, CHECKED_COMMANDS)
 
 
 def homes(work: Path, addresses: Iterable[str]) -> re.Pattern[bytes]:

@@ -85,13 +85,13 @@ def _read(file: Path) -> tuple[Slot, bytes]:
 
 
 def check_at_rescue(directory: Path, log_digest: Callable[[Slot], bytes]) -> None:
-    """Have the service rebuilt, unless the rescued log is seen to have all that it got. Raises OSError.
+    """Have the service rebuilt if the rescued log is seen to differ from what it got. Raises OSError.
 
     The log may contradict it although no start has noticed that. A slot is executed as soon as it is known to be
     chosen, while this disk may still hold an older vote there. A rescue chooses that vote.
     """
     slot, digest = _read(directory / FILE_NAME)
-    if slot and log_digest(slot) != digest:
+    if slot and log_digest(slot) not in (digest, b""):  # a power cut may leave a slot from before the log's start
         log.warning(REBUILT, slot=slot)
         mark_stopped(directory, FROM_THE_START)
     (directory / FILE_NAME).unlink(missing_ok=True)
