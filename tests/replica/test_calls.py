@@ -1,4 +1,4 @@
-"""A service that refuses a large request and closes, while the body is still being sent."""
+"""What counts as an answer when its connection ends: by a reset during a large request, or since the answer says so."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import socket
 import struct
 
 import pytest
-from tests.replica.parts import http
+from tests.replica.parts import http, until
 from tests.replica.test_upstream import post
 
 from outlive.protocols.fields import HttpLimits
@@ -49,3 +49,29 @@ async def test_a_reset_that_no_unread_body_explains_is_not_taken_for_a_failure_o
     answer = await answer_before_reset(b"", body_bytes=READ_WITH_HEAD_BYTES)
     assert isinstance(answer, CallFailed)
     assert answer.fate is Fate.CUT_OFF
+
+
+MADE_UP = http(b"made up", 201)
+
+
+@pytest.mark.parametrize(
+    "head",
+    [
+        b"204 No Content\r\nContent-Length: %d" % len(MADE_UP),
+        b"304 Not Modified\r\nTransfer-Encoding: chunked",
+        b"200 OK\r\nConnection: close\r\nContent-Length: 0",
+    ],
+)
+async def test_what_follows_a_last_answer_is_not_the_next_one(head: bytes) -> None:
+    """It may be a body that the first client has chosen."""
+    answers: list[Answer] = []
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        new = functools.partial(Connection, HttpLimits(), 2, lambda: False, lets_finish=True)
+        connection = await connect(listener.getsockname(), new)
+        assert isinstance(connection, Connection)
+        with listener.accept()[0] as served:
+            for _ in range(2):
+                connection.call(post(b""), b"POST", answers.append)
+            served.sendall(b"HTTP/1.1 %b\r\n\r\n%b" % (head, MADE_UP))
+            await until(lambda: len(answers) == 2)
+    assert [answer.fate if isinstance(answer, CallFailed) else answer.body for answer in answers] == [b"", Fate.LOST]

@@ -321,7 +321,7 @@ class Agreement:
         return index <= self.agreed or any(peer.told.last >= index for peer in self._peers.values())
 
     def is_known_to_finish(self, index: Index) -> bool:
-        """As `is_peer_past`, but a 503 does not count: that service may not have looked at the command."""
+        """As `is_peer_past`, but not if the ledger, or all peers, say 503: nobody may have looked at the command."""
         only_503 = index > self.agreed and {*self.peers_answers(index)} == {SAID_503}
         return self.is_peer_past(index) and not (only_503 or self.said_503(index))
 

@@ -269,6 +269,7 @@ class Connection(asyncio.Protocol):
 
         after this answer                     if it was the only call   if more are on their way
         the service says that it closes       it is closed              the same, and they are LOST
+        it is a 204 that announces a body     it is closed              the same, and they are LOST
         the service `_may_send_more`          it is closed              the same, and they are LOST
         a 5xx, or a 4xx to a body             it is closed              it stays, for their answers
         `_sent_last` is set                   it is closed              it stays, for their answers
@@ -276,14 +277,14 @@ class Connection(asyncio.Protocol):
 
         After a 5xx uvicorn closes without saying so. Other servers refuse a body unread, and take it for the next call.
         """
-        is_alone, is_loose = len(self._calls) == 1, _may_send_more(outcome)
-        self._used, self._sent_last = True, self._sent_last or is_loose
+        is_alone, is_last = len(self._calls) == 1, not self._parser.keep_alive or _may_send_more(outcome)
+        self._used, self._sent_last = True, self._sent_last or is_last
         is_spoiled = self._sent_last or outcome.status >= (400 if self._body_bytes else 500)
-        if ((is_alone and is_spoiled) or not self._parser.keep_alive) and self._transport is not None:
+        if (is_last or (is_alone and is_spoiled)) and self._transport is not None:
             self._transport.close()
         self._calls.popleft()(outcome)
-        if is_loose and not is_alone:
-            self._fail(CallFailed(Fate.LOST, "this server may send more than its answer, so it gets no pipeline"))
+        if is_last and not is_alone:  # the parser may hold more bytes already, and a client may have chosen them
+            self._fail(CallFailed(Fate.LOST, "the service closes after an earlier answer, or may send more than that"))
 
     def _may_still_be_at_work(self, outcome: Outcome) -> bool:
         if not (self._lets_finish and len(self._calls) == 1):
