@@ -70,8 +70,9 @@ def roles(outlive: Outlive, run: Running) -> dict[str, str]:
 @pytest.mark.slow
 @pytest.mark.parametrize("consensus", ["paxos", "raft"])
 def test_replicas_come_and_go_under_load_and_a_new_start_knows_them(
-    start: Callable[..., Running], outlive: Outlive, consensus: str
+    start: Callable[..., Running], outlive: Outlive, consensus: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("outlive.ops.members_commands.PROGRESS_SECONDS", 0)
     run = start("--replicas", "3", "--consensus", consensus, command=COUNTER)
     before = run.wait(all_in("ready"))
     where = ("--data-dir", str(run.directory.path))
@@ -81,6 +82,7 @@ def test_replicas_come_and_go_under_load_and_a_new_start_knows_them(
         assert roles(outlive, run) == dict.fromkeys(("r1", "r2", "r3"), "voter")
         added = outlive("members", "add", *where)
         assert (added.code, added.out) == (0, "r4\n")
+        assert added.err.startswith("waiting: r4 takes no clients yet")
         assert roles(outlive, run)["r4"] == "voter"
         assert run.wait(lambda _: True)["r4"]["state"] == "ready"
 
@@ -88,6 +90,7 @@ def test_replicas_come_and_go_under_load_and_a_new_start_knows_them(
         assert removed == (0, "", "r1 removed; left are r2, r3, r4\n")
         assert psutil.wait_procs(family, 10)[1] == [], "its processes end"
         assert (run.directory.replica("r1") / "data").is_dir(), "its directory stays"
+        assert "dismissed" in outlive("logs", "r1", *where).out
 
         replaced = outlive("members", "replace", "r2", *where)
         assert (replaced.code, replaced.out) == (0, "r5\n")

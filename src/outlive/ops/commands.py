@@ -259,7 +259,10 @@ def logs(
 ) -> None:
     """Show what replicas and their services printed."""
     directory = run_directory(data_dir)
-    names = directory.replica_names() if replica is None else [known_name(directory, replica)]
+    if replica is None:
+        names = directory.replica_names()
+    else:  # a removed replica keeps its log
+        names = [replica if (directory.replica(replica) / "log").is_file() else known_name(directory, replica)]
     paths = {name: directory.replica(name) / "log" for name in names}
     console = view.console(color, talk=False)
     for name, path in paths.items():

@@ -32,6 +32,7 @@ from outlive.types import NO_BASE
 
 app = typer.Typer(no_args_is_help=True, help="Show and change who takes part in the running cluster.")
 
+PROGRESS_SECONDS = 10.0
 VOTE_SECONDS_MAX = 120.0
 """A newcomer that does not vote within this time is left to catch up by itself."""
 
@@ -181,11 +182,16 @@ def _named(cluster: Cluster, replica: str) -> str:
 
 
 def _wait_vote(cluster: Cluster, newcomer: str, next_step: str = "") -> None:
-    deadline = time.monotonic() + VOTE_SECONDS_MAX
+    said_at = time.monotonic()
+    deadline = said_at + VOTE_SECONDS_MAX
     while (why := cluster.why_not_serving(newcomer)) or newcomer not in voters(cluster.members()):
+        missing = f"{newcomer} takes no clients yet: {why or 'it is still catching up'}"
         if time.monotonic() > deadline:
             hint = f"see how it does with `outlive status` and `outlive members list`{next_step}"
-            raise NetworkRefused(f"{newcomer} takes no clients yet: {why or 'it is still catching up'}", hint)
+            raise NetworkRefused(missing, hint)
+        if time.monotonic() - said_at >= PROGRESS_SECONDS:
+            print(f"waiting: {missing}", file=sys.stderr)
+            said_at = time.monotonic()
         time.sleep(PAUSE_SECONDS)
 
 
