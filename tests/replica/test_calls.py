@@ -75,3 +75,27 @@ async def test_what_follows_a_last_answer_is_not_the_next_one(head: bytes) -> No
             served.sendall(b"HTTP/1.1 %b\r\n\r\n%b" % (head, MADE_UP))
             await until(lambda: len(answers) == 2)
     assert [answer.fate if isinstance(answer, CallFailed) else answer.body for answer in answers] == [b"", Fate.LOST]
+
+
+@pytest.mark.parametrize(
+    "head",
+    [
+        b"HTTP/1.0 200 OK\r\nServer: BaseHTTP/0.6 Python/3.11.2\r\nContent-Length: 0",
+        b"HTTP/1.0 204 No Content",
+        b"HTTP/1.1 204 No Content\r\nContent-Length: 3",
+    ],
+)
+async def test_a_handler_that_sends_more_after_a_last_answer_is_not_cut_off(head: bytes) -> None:
+    """Its next write would raise, at some copies and not at others, and what it stores after that would be missing."""
+    answers: list[Answer] = []
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        new = functools.partial(Connection, HttpLimits(), 1, lambda: False, lets_finish=True)
+        connection = await connect(listener.getsockname(), new)
+        assert isinstance(connection, Connection)
+        with listener.accept()[0] as served:
+            connection.call(post(b""), b"POST", answers.append)
+            for piece in (head + b"\r\n\r\n", b"o", b"k", b"\n"):
+                served.sendall(piece)
+                await asyncio.sleep(0.01)
+        await until(lambda: answers)
+    assert [type(answer) for answer in answers] == [Outcome]

@@ -92,7 +92,7 @@ TRY_LATER = (408, 423, 425, 429)
 """Refusals that tell of the moment. The others tell of the state."""
 
 NOISE = ("Date", "Server", "Age", "Server-Timing", "X-Runtime", "X-Response-Time", "X-Process-Time")
-"""Fields that tell of the moment or of the process, not of the state. Those that Outlive sets are left out, too."""
+"""Fields that tell of the moment or of the process, not of the state. Names that begin with `_OWN` count as such."""
 _OWN = (b"outlive-", b"log-index")
 _EXPIRY = re.compile(rb";\s*expires=[^;]*", re.IGNORECASE)
 """Of a cookie: its server counts it from the moment of the answer."""

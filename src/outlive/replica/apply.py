@@ -318,7 +318,7 @@ class Applier:
 
     @property
     def in_flight(self) -> int:
-        """How many commands are at the service."""
+        """How many commands the lane has: at the service, or waiting for a connection to it."""
         return len(self._sent)
 
     def waiting(self, index: Index) -> Command | None:

@@ -277,8 +277,8 @@ class Majority:
     def record(self, index: Index, command: Command, outcome: Outcome, digest: bytes, *, more: bool) -> None:
         """Take this copy's answer at the next index, and its digest; `more` commands follow at once.
 
-        `outcome` is what a client gets. `digest` has the service's own status: none if the command was not executed or
-        its answer is forgotten, and a success where that broke off.
+        `outcome` is what a client gets. `digest` has the service's own status, so a success where that broke off. It is
+        NOT_EXECUTED or UNKNOWN where there is no answer; those take the path of a success.
         """
         self._ledger.refuse_other_request(index, command.request_id)
         self._note_answer(Answered(index, command, outcome), digest)
