@@ -260,3 +260,25 @@ def test_an_untried_export_is_checked_from_the_beginning(tmp_path: Path, log_sta
     given = [made(store, slot, version="one") for slot in (1, 1500, 2000)]
     found = _start_for(given[-1], given[::-1], log_start)
     assert (found and found.slot) == start
+
+
+def with_log(home: Path, start: int, end: int) -> Stopped:
+    """Return a replica with snapshots at slots 1 and 3, and a log after `start` whose `end` is only a vote."""
+    home.mkdir()
+    replica = Stopped(home / "data", compose.identity(drilled(home, NOTES)))
+    votes = [(slot, Vote(BALLOT, batch_of(command(slot)))) for slot in range(start + 1, end + 1)]
+    with closing(LmdbStore(*replica)) as store:
+        store.commit([Persist(1, BALLOT, votes, end - 1, base=Base(start, start, BALLOT) if start else None)])
+    for slot in (1, 3):
+        cluster = replica.identity.cluster
+        made(SnapshotStore(replica.directory / "snapshots", cluster), slot, b"[]", cluster=cluster)
+    return replica
+
+
+@pytest.mark.parametrize(("start", "end", "is_chosen"), [(0, 2, False), (1, 3, False), (0, 3, True)])
+def test_the_check_takes_the_longest_log_that_leads_to_the_snapshot(
+    tmp_path: Path, start: int, end: int, is_chosen: bool
+) -> None:
+    """A replica that was behind has got the snapshot from the others."""
+    first, second = with_log(tmp_path / "r1", start, end), with_log(tmp_path / "r2", 0, 3)
+    assert cross_check._to_check(first, [first, second], (), drops_log=False) == (first if is_chosen else second)

@@ -126,12 +126,12 @@ def unchecked(report: DrillReport | None) -> str:
 
 
 def _to_check(newest: Stopped, takers: Sequence[Stopped], ignored: Sequence[str], *, drops_log: bool) -> Stopped:
-    """Return one that has the last snapshot as most have it, and if possible a log that leads up to it."""
+    """Return one that has the last snapshot as most have it, and if possible the longest log that leads up to it."""
     alike = newest_holders(takers)
     if drops_log or are_worth_comparing(alike):
         newest, parted = most_alike(alike, ignored)
         alike = [one for one in alike if one not in parted]
-    return next(filter(Stopped.can_be_checked, dict.fromkeys((newest, *alike))), newest)
+    return min(filter(Stopped.can_be_checked, dict.fromkeys((newest, *alike))), key=Stopped.log_start, default=newest)
 
 
 def _has_passed_drill(replica: Stopped, version: str) -> bool:

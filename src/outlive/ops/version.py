@@ -210,10 +210,11 @@ class Stopped(NamedTuple):
             return store.recover().base.slot
 
     def can_be_checked(self) -> bool:
-        """Say whether it has a sound log before its newest snapshot, and the state with which that log starts."""
+        """Say whether it has a sound log up to its newest snapshot, and the state with which that log starts."""
         with contextlib.suppress(StorageBroken), self._store() as store:  # its sidecar names the damage
-            start = store.recover().base.slot
-            return not store.damaged and bool(not start or self.snapshot_at(start)) and start < self.held()[0].slot
+            log, end = store.recover(), self.held()[0].slot
+            start, is_whole = log.base.slot, all(slot in log.votes for slot in range(log.chosen + 1, end + 1))
+            return not store.damaged and is_whole and start < end and bool(not start or self.snapshot_at(start))
         return False
 
     def starts_after(self, slot: Slot) -> bool:
