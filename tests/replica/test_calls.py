@@ -81,7 +81,8 @@ async def test_what_follows_a_last_answer_is_not_the_next_one(head: bytes) -> No
     "head",
     [
         b"HTTP/1.0 200 OK\r\nServer: BaseHTTP/0.6 Python/3.11.2\r\nContent-Length: 0",
-        b"HTTP/1.0 204 No Content",
+        b"HTTP/1.0 200 OK\r\nServer: WSGIServer/0.2 CPython/3.11.2\r\nContent-Length: 0",
+        b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 0",
         b"HTTP/1.1 204 No Content\r\nContent-Length: 3",
     ],
 )

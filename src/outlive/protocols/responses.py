@@ -230,8 +230,7 @@ class ResponseParser:
         self._headed = None
         self._interim_left = self._limits.interim_responses_max
         self.started, self.status = False, 0
-        # Bytes beyond the last answer: whose would they be?
-        if self._length == _UNTIL_CLOSE or (self._buffer and not self._methods):
+        if self._buffer and not self._methods:  # bytes beyond the last answer: whose would they be?
             self.keep_alive = False
         return Outcome(status, head, body)
 
@@ -267,7 +266,7 @@ def _read_head(method: bytes, status: int, http10: bool, block: bytes, body_max:
             keep_alive = False  # some services send a body all the same, which would begin the next answer
         if status != 204:
             left_out = left_out - {b"content-length"}  # it describes a body that is not sent
-    return field_lines(fields, left_out, _OURS), length, keep_alive
+    return field_lines(fields, left_out, _OURS), length, keep_alive and length != _UNTIL_CLOSE
 
 
 def _read_connection(fields: list[Field], values: dict[bytes, bytes], http10: bool) -> tuple[frozenset[bytes], bool]:

@@ -268,17 +268,17 @@ class Connection(asyncio.Protocol):
         """Give the first call its answer, and end the connection if the next answer there could not be trusted.
 
         after this answer                     if it was the only call   if more are on their way
-        the service says that it closes       it is closed              the same, and they are LOST
-        a 204 or 304 announces a body         it is closed              the same, and they are LOST
-        the service `_may_send_more`          it is closed              the same, and they are LOST
+        the service says that it closes       it is closed (*)          it is closed, and they are LOST
+        a 204 or 304 announces a body         it is closed (*)          it is closed, and they are LOST
+        the service `_may_send_more`          it is closed (*)          it is closed, and they are LOST
         a 5xx, or a 4xx to a body             it is closed              it stays, for their answers
         `_sent_last` is set                   it is closed              it stays, for their answers
         anything else                         it is kept                it is kept
 
-        A lone call does not get here if the service `_may_still_be_at_work`.
+        (*) An ordered call does not get here: its answer is held first, as the service `_may_still_be_at_work`.
         After a 5xx uvicorn closes without saying so. Other servers refuse a body unread, and take it for the next call.
         """
-        is_alone, is_last = len(self._calls) == 1, not self._parser.keep_alive or _may_send_more(outcome)
+        is_alone, is_last = len(self._calls) == 1, self._is_last(outcome)
         self._used, self._sent_last = True, self._sent_last or is_last
         is_spoiled = self._sent_last or outcome.status >= (400 if self._body_bytes else 500)
         if (is_last or (is_alone and is_spoiled)) and self._transport is not None:
@@ -290,10 +290,12 @@ class Connection(asyncio.Protocol):
     def _may_still_be_at_work(self, outcome: Outcome) -> bool:
         """Say whether the answer is held until the service closes or is quiet, since its handler may write more.
 
-        That holds for a last answer, too. If we closed first, such a write would raise, and not at every copy.
+        If we closed first, such a write would raise, and not at every copy.
         """
-        may_have_body = outcome.status in (204, 304) and not self._parser.keep_alive
-        return self._lets_finish and len(self._calls) == 1 and (may_have_body or _may_send_more(outcome))
+        return self._lets_finish and len(self._calls) == 1 and self._is_last(outcome)
+
+    def _is_last(self, outcome: Outcome) -> bool:
+        return not self._parser.keep_alive or _may_send_more(outcome)
 
     def _let_finish(self, answer: Answer) -> None:
         self._finishing, self._received_at, self._sent_last = answer, self._loop.time(), True
