@@ -26,7 +26,7 @@ from outlive.replica.sessions import SessionTable
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshots import SnapshotStore
 from outlive.strict_toml import dump
-from outlive.types import Base, Outcome, Vote
+from outlive.types import Ballot, Base, Outcome, ReplicaId, Vote
 
 LIKE = b"POST /like HTTP/1.1\r\nHost: notes\r\nContent-Length: 1\r\n"
 """No export of that service holds the likes."""
@@ -262,11 +262,11 @@ def test_an_untried_export_is_checked_from_the_beginning(tmp_path: Path, log_sta
     assert (found and found.slot) == start
 
 
-def with_log(home: Path, start: int, end: int) -> Stopped:
+def with_log(home: Path, start: int, end: int, ballot: Ballot = BALLOT) -> Stopped:
     """Return a replica with snapshots at slots 1 and 3, and a log after `start` whose `end` is only a vote."""
     home.mkdir()
     replica = Stopped(home / "data", compose.identity(drilled(home, NOTES)))
-    votes = [(slot, Vote(BALLOT, batch_of(command(slot)))) for slot in range(start + 1, end + 1)]
+    votes = [(slot, Vote(ballot, batch_of(command(slot)))) for slot in range(start + 1, end + 1)]
     with closing(LmdbStore(*replica)) as store:
         store.commit([Persist(1, BALLOT, votes, end - 1, base=Base(start, start, BALLOT) if start else None)])
     for slot in (1, 3):
@@ -282,3 +282,8 @@ def test_the_check_takes_the_longest_log_that_leads_to_the_snapshot(
     """A replica that was behind has got the snapshot from the others."""
     first, second = with_log(tmp_path / "r1", start, end), with_log(tmp_path / "r2", 0, 3)
     assert cross_check._to_check(first, [first, second], (), drops_log=False) == (first if is_chosen else second)
+
+
+def test_the_check_takes_no_votes_that_were_never_chosen(tmp_path: Path) -> None:
+    deposed, sound = with_log(tmp_path / "r1", 0, 3, Ballot(0, ReplicaId(3))), with_log(tmp_path / "r2", 1, 3)
+    assert cross_check._to_check(deposed, [deposed, sound], (), drops_log=False) == sound

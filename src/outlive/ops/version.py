@@ -211,10 +211,11 @@ class Stopped(NamedTuple):
 
     def can_be_checked(self) -> bool:
         """Say whether it has a sound log up to its newest snapshot, and the state with which that log starts."""
-        with contextlib.suppress(StorageBroken), self._store() as store:  # its sidecar names the damage
-            log, end = store.recover(), self.held()[0].slot
-            start, is_whole = log.base.slot, all(slot in log.votes for slot in range(log.chosen + 1, end + 1))
-            return not store.damaged and is_whole and start < end and bool(not start or self.snapshot_at(start))
+        with contextlib.suppress(StorageBroken):  # its sidecar names the damage
+            with self._store() as store:
+                log, end = store.recover(), self.held()[0].manifest.facts.base
+                is_whole = not store.damaged and all(at in log.votes for at in range(log.chosen + 1, end.slot + 1))
+            return is_whole and self.log_leads_to(end) and bool(not log.base.slot or self.snapshot_at(log.base.slot))
         return False
 
     def starts_after(self, slot: Slot) -> bool:

@@ -61,7 +61,7 @@ class Upstream:
         self.gives_way_to: Upstream | None = None
         """While a call waits there, no connection is kept here: some services serve one until it ends."""
         self.lets_finish = False
-        """After an answer that is malformed, or the last of its connection, wait until the service closes or is quiet.
+        """Wait until the service closes or is quiet, if it says that it closes, may send more, or gave a bad answer.
 
         Cut off, its handler would stop elsewhere at each copy.
         """
