@@ -46,9 +46,9 @@ class Fate(enum.Enum):
 
     NOT_SENT = "nothing was sent: the service takes no connection or has ended, or the call was given up before"
     LOST = "the connection ended before an answer began that is surely this call's"
-    UNANSWERED = "the same, of a connection that was opened for this call: it was not closed for being idle"
-    CUT_OFF = "UNANSWERED, but perhaps by the server's timeout or a firewall: the handler may have succeeded"
-    RESET = "UNANSWERED if the server has left a large body unread; CUT_OFF if the reset came from outside"
+    UNANSWERED = "a new connection was closed soon, in order and without an answer: the handler has raised"
+    CUT_OFF = "a timeout or a firewall may have ended a new connection: the handler may have succeeded"
+    RESET = "a new connection was reset after a large body: by a server that left it unread, or from outside"
     BROKEN = "the connection ended in the middle of the answer"
     MALFORMED = "the answer broke the protocol, or a bound"
     SILENT = "no answer within the time allowed"
@@ -249,7 +249,7 @@ class Connection(asyncio.Protocol):
                 self.moved_at = self._loop.time()
                 if self._may_still_be_at_work(outcome) and self._transport is not None:
                     self._let_finish(outcome)
-                    # Whatever it makes of an unread body comes before the next call then, at all copies.
+                    # We end our side and keep reading. So what it makes of an unread body comes before the next call.
                     with contextlib.suppress(OSError):
                         self._transport.write_eof()
                     return
@@ -290,7 +290,7 @@ class Connection(asyncio.Protocol):
     def _may_still_be_at_work(self, outcome: Outcome) -> bool:
         """Say whether the answer is held until the service closes or is quiet, since its handler may write more.
 
-        If we closed first, such a write would raise, and not at every copy.
+        If we stopped reading first, such a write would raise, and not at every copy.
         """
         return self._lets_finish and len(self._calls) == 1 and self._is_last(outcome)
 
@@ -327,7 +327,7 @@ class Connection(asyncio.Protocol):
         if self._finishing is not None:
             self._finish(self._finishing)
             return
-        try:
+        try:  # any body may be unread here: unlike in `_fate_after`, the service has said itself that it refuses
             outcome = self._parser.eof(unread=exc is not None and self._body_bytes > 0)
         except BadResponse as error:
             status, lost = self._parser.status, self._fate_after(exc)

@@ -77,7 +77,7 @@ class Failures:
         self._lost_calls: deque[Index] = deque(maxlen=DROPS_KEPT)
         """The last commands whose fate was RESET, or LOST, as a reset of a kept connection is."""
         self._resets_itself = False
-        """The service has reset the connection twice at one command, so it leaves large bodies unread."""
+        """A later try of one of `_lost_calls` was reset, so the service leaves large bodies unread."""
         self._failed: asyncio.Queue[CallFailed] = asyncio.Queue(maxsize=1)
         applier.on_call_failed = self._failed.put_nowait
 
@@ -123,7 +123,7 @@ class Failures:
         LOST, or one of several           suspect                      tried again on a connection of its own
         CUT_OFF                           suspect                      left out the second time if a 5xx is agreed;
                                                                        else 502, which differs
-        RESET                             as CUT_OFF, until one command is reset twice; from then on as UNANSWERED
+        RESET                             as CUT_OFF; as UNANSWERED once a command that was lost before is reset
         UNANSWERED, BROKEN or MALFORMED   502, see `broken_off`        the same, and compared with the agreed one
 
         A SILENT call makes no suspect if the service had missed its signs of life before.

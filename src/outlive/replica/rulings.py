@@ -313,7 +313,7 @@ class Rulings:
 
         One that this copy has answered before, and fails at now, gets no report: it stays a suspect until it is agreed.
         """
-        answer = self._agreement.given(index) or NEVER  # which is true only if it `remembers`: see below
+        answer = self._agreement.given(index) or NEVER  # so far only "none known": a promise if it `remembers`
         if index <= self._agreement.agreed or index in self._mine:
             return
         if answer == UNKNOWN:  # it has lost its answer, but peers may have counted it, so it can't say "never"

@@ -92,6 +92,7 @@ class Upstream:
         self._resets = 0
         """A connection that was asked for before the last reset must carry nothing: its call has been given up."""
         self._queue: deque[_Waiting] = deque()
+        """Calls that found no room. They get any that comes free before `done` is called, so no new call overtakes."""
         self._swept_at = self._loop.time()
         self._woke_at = float("-inf")
         self._sweeper = self._loop.call_later(limits.SERVICE_WATCH_SECONDS, self._sweep)
