@@ -307,8 +307,8 @@ _NO_SUCH_LETTER = problem(
     404,
     "no_such_letter",
     "No such dead letter",
-    "it may have been dropped, or retried, which `outlive logs` tells; `outlive deadletter list` or GET /deadletters"
-    " shows those that are left, but a copy that is catching up knows only the older ones",
+    "if there was one, it may have been dropped, or retried, which `outlive logs` tells; `outlive deadletter list` or"
+    " GET /deadletters shows those that are left, but a copy that is catching up knows only the older ones",
 )
 _UNDECIDED = problem(
     409, "undecided", "It is not known yet whether the request was executed", "drop it, which sets it aside, or wait"

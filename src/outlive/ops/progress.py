@@ -44,7 +44,8 @@ def work_of(
             return Work(what, "MiB", -missing, missing)
         if written := transfer.store.written:
             expected = max((snapshot.size for snapshot in transfer.store.held), default=0)
-            return Work("takes a snapshot", "MiB", written / MIB, max(0, expected - written) / MIB)
+            # Less than a MiB counts as not known: two looks may have seen two small snapshots, and their rate is none.
+            return Work("takes a snapshot", "MiB", written / MIB, max(0, expected - written) // MIB)
     return Work("replays the log", "commands", applied, behind, waits_for) if behind else None
 
 
