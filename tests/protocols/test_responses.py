@@ -216,10 +216,10 @@ def test_an_answer_that_ends_with_the_connection_is_the_last() -> None:
 
 def test_each_answer_may_follow_interim_ones() -> None:
     """The bound is on those before one answer, not on the connection."""
-    parser = parser_for_all(*[b"GET"] * 9)
-    parser.feed((answer(line=b"HTTP/1.1 103 Early Hints") * INTERIM_RESPONSES_MAX + answer(b"Content-Length: 0")) * 9)
-    for _ in range(8):
-        assert parser.feed(b"") == Outcome(200, b"", b"")
+    parser, hints = parser_for_all(), answer(line=b"HTTP/1.1 103 Early Hints") * INTERIM_RESPONSES_MAX
+    for _ in range(9):
+        parser.expect(b"GET")
+        assert parser.feed(hints + answer(b"Content-Length: 0")) == Outcome(200, b"", b"")
 
 
 def test_what_comes_beyond_the_last_awaited_answer_spoils_the_connection() -> None:

@@ -71,6 +71,35 @@ async def test_an_answer_may_say_what_that_refusal_says(service: TinyService, co
     assert [answer for _, answer in await Pipeline(connect(service, depth=4)).answered()] == [said] * 4
 
 
+@pytest.mark.parametrize(
+    "short",
+    [
+        *(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % length for length in (1, 12, len(http(b"b")))),
+        http(b"half")[:-2],
+        b"HTTP/1.1 200 OK\r\n\r\n",
+        b"HTTP/1.1 102 Processing\r\n\r\n",
+    ],
+)
+async def test_a_short_answer_is_not_made_whole_by_the_next(
+    service: TinyService, connect: Connect, short: bytes
+) -> None:
+    """All copies would be shifted alike, and so agree on another client's answer."""
+    held = Held()
+    service.answer = held.keep
+    pipeline = Pipeline(connect(service, depth=4))
+    await held.gets(b"a", b"b", b"c", b"d")
+    _, writer = held.waiting[0]
+    writer.write(short + http(b"b") + http(b"c") + http(b"d"))
+    writer.close()
+    assert all(isinstance(answer, Fate) for _, answer in await pipeline.answered())
+
+
+@pytest.mark.parametrize("said", [b'"GET / HTTP/1.1" 200 5\r\n', b'{"text": "HTTP/1.1 200 OK\\r\\n"}', b"HTTP/1.1"])
+async def test_an_answer_may_speak_of_http(service: TinyService, connect: Connect, said: bytes) -> None:
+    service.answer = raw(http(said))
+    assert [answer for _, answer in await Pipeline(connect(service, depth=4)).answered()] == [said] * 4
+
+
 async def test_what_http_server_makes_of_an_unread_body_is_nobodys_answer(
     service: TinyService, connect: Connect
 ) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -43,6 +44,22 @@ def test_a_write_that_outlasts_the_servers_own_timeout_is_kept_once(services: Se
     notes.wait_ready(60)
     rebuild(notes)
     assert states(notes, "/notes") == [[note]] * 3
+
+
+@pytest.mark.slow
+def test_an_answer_without_its_body_gets_nothing_of_the_next_one(services: Services) -> None:
+    """Express answers a POST that it takes for a HEAD with a length, and no body."""
+    project = services.project("node/notes.js")
+    (project / "node_modules").symlink_to(node_modules())
+    notes = services.start(("node", "notes.js"), "--pipeline", "8", "--call-seconds", "2", project=project)
+    with PersistentClient(notes.urls()) as one, PersistentClient(notes.urls()) as other, ThreadPoolExecutor() as pool:
+        short, count = pool.submit(one.write, "/notes?_method=HEAD", None), 0
+        while not short.done():
+            count += 1
+            assert json.loads(other.write("/notes", {}).body) == {"count": count}
+        assert short.result().status == 502
+    notes.settled()
+    assert states(notes, "/notes") == [[{}] * count] * 3
 
 
 @pytest.mark.timeout(400)

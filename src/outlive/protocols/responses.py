@@ -36,6 +36,8 @@ from outlive.types import Outcome
 _STATUS_LINE = rb"HTTP/1\.([01]) ([1-5][0-9][0-9])(?: " + TEXT + rb")?\r\n"
 _HEAD = re.compile(_STATUS_LINE + b"(" + FIELD_LINES + rb")\r\n")
 _GOOD_STATUS_LINE = re.compile(_STATUS_LINE)
+_ANSWER_START = re.compile(rb"HTTP/1\.[01] [1-5][0-9][0-9][^\r\n/]*\r\n")
+"""A status line, as it is looked for in a body. A slash ends a try, or a client could make the search take minutes."""
 _FIELDS_MAX = 2**31
 """Fields of an answer are bounded by the size of its head alone: Set-Cookie may come often."""
 _HEADS_CACHED = 64
@@ -136,6 +138,7 @@ class ResponseParser:
         if not self._methods:
             return None
         if self._headed is not None and self._length == _UNTIL_CLOSE:
+            self._refuse_if_shifted(len(self._buffer))
             return self._complete(*self._headed, bytes(self._buffer))
         if self._headed is not None and unread and self._headed[0] >= 400:
             return self._complete(self._headed[0], b"", b"")
@@ -206,6 +209,7 @@ class ResponseParser:
             return None
         if len(buffer) < self._length:
             return None
+        self._refuse_if_shifted(self._length)
         body = bytes(buffer[: self._length])
         del buffer[: self._length]
         return self._complete(status, head, body)
@@ -223,7 +227,20 @@ class ResponseParser:
         if body is None:
             return None
         self._chunks = None
+        self._refuse_if_shifted(0)  # a status line is no chunk
         return self._complete(status, head, body)
+
+    def _refuse_if_shifted(self, body_bytes: int) -> None:
+        """Raise `BadResponse` if the answer may be the next request's, or its body hold the start of that.
+
+        A handler may end with a 1xx, or send less than it has announced, as for a POST that it takes for a HEAD. Each
+        client would then get the next one's answer, from all copies alike.
+        """
+        if len(self._methods) == 1:
+            return
+        start = _ANSWER_START.search(self._buffer)
+        if (start and start.start() < body_bytes) or self._interim_left < self._limits.interim_responses_max:
+            raise BadResponse("an answer may have ended early, and been made whole by the next one")
 
     def _complete(self, status: int, head: bytes, body: bytes) -> Outcome:
         self._methods.popleft()

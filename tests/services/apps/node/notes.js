@@ -10,6 +10,12 @@ let notes = []
 
 app.use(express.json({ type: '*/*' }))
 
+// As the method-override package does it.
+app.use((request, response, next) => {
+  request.method = request.query._method || request.method
+  next()
+})
+
 app.get('/notes', (request, response) => {
   response.json(notes)
 })
