@@ -222,6 +222,13 @@ def test_each_answer_may_follow_interim_ones() -> None:
         assert parser.feed(hints + answer(b"Content-Length: 0")) == Outcome(200, b"", b"")
 
 
+def test_a_short_chunk_is_not_made_whole_by_the_next_answer() -> None:
+    head = answer(b"Transfer-Encoding: chunked")
+    swallowed = head + b"5\r\nalice"
+    with pytest.raises(BadResponse, match="made whole"):
+        parser_for_all(b"POST", b"POST").feed(head + b"%x\r\n%b\r\n0\r\n\r\n" % (len(swallowed), swallowed))
+
+
 def test_what_comes_beyond_the_last_awaited_answer_spoils_the_connection() -> None:
     parser = parser_for_all(b"GET", b"GET")
     assert parser.feed(answer(b"Content-Length: 0") * 2 + b"x") == Outcome(200, b"", b"")

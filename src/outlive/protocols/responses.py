@@ -138,7 +138,7 @@ class ResponseParser:
         if not self._methods:
             return None
         if self._headed is not None and self._length == _UNTIL_CLOSE:
-            self._refuse_if_shifted(len(self._buffer))
+            self._refuse_if_shifted(self._buffer, len(self._buffer))
             return self._complete(*self._headed, bytes(self._buffer))
         if self._headed is not None and unread and self._headed[0] >= 400:
             return self._complete(self._headed[0], b"", b"")
@@ -209,7 +209,7 @@ class ResponseParser:
             return None
         if len(buffer) < self._length:
             return None
-        self._refuse_if_shifted(self._length)
+        self._refuse_if_shifted(buffer, self._length)
         body = bytes(buffer[: self._length])
         del buffer[: self._length]
         return self._complete(status, head, body)
@@ -227,18 +227,18 @@ class ResponseParser:
         if body is None:
             return None
         self._chunks = None
-        self._refuse_if_shifted(0)  # a status line is no chunk
+        self._refuse_if_shifted(body, len(body))
         return self._complete(status, head, body)
 
-    def _refuse_if_shifted(self, body_bytes: int) -> None:
-        """Raise `BadResponse` if the answer may be the next request's, or its body hold the start of that.
+    def _refuse_if_shifted(self, data: bytes | bytearray, body_bytes: int) -> None:
+        """Raise `BadResponse` if the answer may be the next one, or may have run into it. `data` starts with its body.
 
         A handler may end with a 1xx, or send less than it has announced, as for a POST that it takes for a HEAD. Each
         client would then get the next one's answer, from all copies alike.
         """
         if len(self._methods) == 1:
             return
-        start = _ANSWER_START.search(self._buffer)
+        start = _ANSWER_START.search(data)
         if (start and start.start() < body_bytes) or self._interim_left < self._limits.interim_responses_max:
             raise BadResponse("an answer may have ended early, and been made whole by the next one")
 
