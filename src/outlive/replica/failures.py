@@ -150,10 +150,7 @@ class Failures:
             if self._applier.in_flight > 1 or failed.fate is Fate.LOST:
                 self._suspect_lost(failed.why)
                 return failed.why
-            if failed.fate is Fate.RESET and self._needs_second_try():
-                self._note_reset()
-            is_cut_off = failed.fate is Fate.CUT_OFF or (failed.fate is Fate.RESET and not self._resets_itself)
-            if is_cut_off and self._needs_second_try():
+            if failed.fate in (Fate.CUT_OFF, Fate.RESET) and self._needs_second_try(failed.fate):
                 self._suspect_cut_off()
                 return failed.why
             # The service got just this call, and lives. So that is its answer.
@@ -188,15 +185,17 @@ class Failures:
             self._lane.single_use = True  # so that the failure of a connection is that of its call
             self.on_single_use()
 
-    def _note_reset(self) -> None:
-        """Only a second try tells whose a reset was. It is learnt once, or each large request could cost a rebuild."""
-        self._resets_itself |= self._applier.current_index in self._lost_calls
-        self._lost_calls.append(self._applier.current_index)
-
-    def _needs_second_try(self) -> bool:
-        """Say whether a false 502 for this command might go unnoticed. It can't if a status below 500 is agreed."""
+    def _needs_second_try(self, fate: Fate) -> bool:
+        """Say whether a call that was cut off or reset is tried again, since a 502 for it may be false."""
         agreement, index = self._majority.agreement, self._applier.current_index
-        return index > agreement.agreed or agreement.has_server_error(index)
+        if index <= agreement.agreed and not agreement.has_server_error(index):
+            return False  # a 502 differs from the agreed answer, so this copy is rebuilt anyway
+        if fate is Fate.CUT_OFF:
+            return True
+        # Only a second try tells whose a reset was. It is learnt once, or each large request could cost a rebuild.
+        self._resets_itself |= index in self._lost_calls
+        self._lost_calls.append(index)
+        return not self._resets_itself
 
     def _suspect_cut_off(self) -> None:
         """The handler may have succeeded. As a failure it would keep its effect here, and lose it in a replay."""
@@ -205,7 +204,7 @@ class Failures:
             agreement.omissions.note_no_answer(index, status)
             self._reset_penalties()
         self._distrust_index()
-        self._suspect("ended")
+        self._suspect("ended")  # its connection, if not the service
 
     def hung_by_itself(self) -> str:
         """Suspect no command: the heartbeat has missed its signs before the service got one."""
