@@ -590,7 +590,7 @@ async def test_what_comes_after_a_connection_that_was_closed_in_the_middle_is_no
     await held.gets(b"1", b"2", b"3", b"4")
     _, writer = held.waiting[0]
     pipelined.service.answer = echo
-    writer.write(http(b"1", fields=b"Connection: close\r\n"))
+    writer.write(http(b"1") + http(b"2", fields=b"Connection: close\r\n"))
     await until(lambda: pipelined.troubles)
     await is_quiet(pipelined)
     assert pipelined.service.bodies() == [b"1", b"2", b"3", b"4"]

@@ -74,7 +74,7 @@ async def test_what_follows_a_last_answer_is_not_the_next_one(head: bytes) -> No
                 connection.call(post(b""), b"POST", answers.append)
             served.sendall(b"HTTP/1.1 %b\r\n\r\n%b" % (head, MADE_UP))
             await until(lambda: len(answers) == 2)
-    assert [answer.fate if isinstance(answer, CallFailed) else answer.body for answer in answers] == [b"", Fate.LOST]
+    assert [isinstance(answer, CallFailed) and answer.fate for answer in answers] == [Fate.LOST] * 2
 
 
 @pytest.mark.parametrize(

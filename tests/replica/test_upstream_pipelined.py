@@ -106,7 +106,19 @@ async def test_what_http_server_makes_of_an_unread_body_is_nobodys_answer(
     refusal = b"HTTP/1.1 404 Not Found\r\nServer: BaseHTTP/0.6 Python/3.11.2\r\nContent-Length: 2\r\n\r\nno"
     service.answer = raw(refusal + http(b"smuggled"))
     answers = [answer for _, answer in await Pipeline(connect(service, depth=4)).answered()]
-    assert answers == [b"no", Fate.LOST, Fate.LOST, Fate.LOST]
+    assert answers == [Fate.LOST] * 4
+
+
+async def test_a_call_that_http_server_leaves_unanswered_does_not_get_the_next_answer(
+    service: TinyService, connect: Connect
+) -> None:
+    held = Held()
+    service.answer = held.keep
+    pipeline = Pipeline(connect(service, depth=4))
+    await held.gets(b"a", b"b", b"c", b"d")
+    _, writer = held.waiting[0]
+    writer.write(http(b"b", fields=b"Server: BaseHTTP/0.6 Python/3.11.2\r\n"))
+    assert (await pipeline.answered())[0] == (b"a", Fate.LOST)
 
 
 async def test_no_more_calls_are_on_a_connection_than_its_depth(service: TinyService, connect: Connect) -> None:
@@ -121,17 +133,17 @@ async def test_no_more_calls_are_on_a_connection_than_its_depth(service: TinySer
 
 
 @pytest.mark.parametrize(
-    ("last", "second", "first_failed"),
+    ("last", "second"),
     [
-        (http(b"b", fields=b"Connection: close\r\n"), b"b", Fate.LOST),
-        (b"HTTP/1.1 200 OK\r\n\r\nb", b"b", Fate.LOST),
-        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nb", Fate.BROKEN, Fate.LOST),
-        (b"nonsense\r\n", Fate.LOST, Fate.LOST),
-        (b"", Fate.LOST, Fate.LOST),
+        (http(b"b", fields=b"Connection: close\r\n"), Fate.LOST),
+        (b"HTTP/1.1 200 OK\r\n\r\nb", Fate.LOST),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nb", Fate.BROKEN),
+        (b"nonsense\r\n", Fate.LOST),
+        (b"", Fate.LOST),
     ],
 )
 async def test_what_is_known_of_calls_behind_the_end_of_a_connection(
-    service: TinyService, connect: Connect, last: bytes, second: bytes | Fate, first_failed: Fate
+    service: TinyService, connect: Connect, last: bytes, second: Fate
 ) -> None:
     held = Held()
     service.answer = held.keep
@@ -140,7 +152,7 @@ async def test_what_is_known_of_calls_behind_the_end_of_a_connection(
     _, writer = held.waiting[0]
     writer.write(http(b"a") + last)
     writer.close()
-    assert await pipeline.answered() == [(b"a", b"a"), (b"b", second), (b"c", first_failed), (b"d", Fate.LOST)]
+    assert await pipeline.answered() == [(b"a", b"a"), (b"b", second), (b"c", Fate.LOST), (b"d", Fate.LOST)]
 
 
 async def test_calls_behind_an_answer_that_ends_a_fresh_connection_are_lost(
@@ -153,7 +165,7 @@ async def test_calls_behind_an_answer_that_ends_a_fresh_connection_are_lost(
     _, writer = held.waiting[0]
     writer.write(b"HTTP/1.1 200 OK\r\n\r\na")
     writer.close()
-    assert await pipeline.answered() == [(b"a", b"a"), *((body, Fate.LOST) for body in (b"b", b"c", b"d"))]
+    assert await pipeline.answered() == [(b"a", Fate.UNANSWERED), *((body, Fate.LOST) for body in (b"b", b"c", b"d"))]
 
 
 async def test_a_call_behind_the_head_of_a_last_answer_takes_the_next_connection(

@@ -138,7 +138,6 @@ class ResponseParser:
         if not self._methods:
             return None
         if self._headed is not None and self._length == _UNTIL_CLOSE:
-            self._refuse_if_shifted(self._buffer, len(self._buffer))
             return self._complete(*self._headed, bytes(self._buffer))
         if self._headed is not None and unread and self._headed[0] >= 400:
             return self._complete(self._headed[0], b"", b"")

@@ -243,8 +243,10 @@ class Connection(asyncio.Protocol):
         try:
             outcome = self._parser.feed(data)
             while outcome is not None:
-                if not self._parser.keep_alive and self._may_be_early(outcome):
-                    self._fail(CallFailed(Fate.LOST, "a refusal that ends the connection may be of a later call"))
+                if self._is_last(outcome) and len(self._calls) > 1:
+                    # The later calls are lost anyway, and this answer may be to one of them: uvicorn refuses at once
+                    # what it can't parse, and `http.server` goes on if a handler gives no answer.
+                    self._fail(CallFailed(Fate.LOST, "the service closes after an answer, or may send more than that"))
                     return
                 self.moved_at = self._loop.time()
                 if self._may_still_be_at_work(outcome) and self._transport is not None:
@@ -267,34 +269,24 @@ class Connection(asyncio.Protocol):
     def _pass_on(self, outcome: Outcome) -> None:
         """Give the first call its answer, and end the connection if the next answer there could not be trusted.
 
-        after this answer                     if it was the only call   if more are on their way
-        the service says that it closes       it is closed (*)          it is closed, and they are LOST
-        a 204 or 304 announces a body         it is closed (*)          it is closed, and they are LOST
-        the service `_may_send_more`          it is closed (*)          it is closed, and they are LOST
-        a 5xx, or a 4xx to a body             it is closed              it stays, for their answers
-        `_sent_last` is set                   it is closed              it stays, for their answers
-        anything else                         it is kept                it is kept
-
-        (*) An ordered call does not get here: its answer is held first, as the service `_may_still_be_at_work`.
         After a 5xx uvicorn closes without saying so. Other servers refuse a body unread, and take it for the next call.
+        If more calls are on their way, the connection stays for their answers.
         """
-        is_alone, is_last = len(self._calls) == 1, self._is_last(outcome)
-        self._used, self._sent_last = True, self._sent_last or is_last
+        self._used, self._sent_last = True, self._sent_last or self._is_last(outcome)
         is_spoiled = self._sent_last or outcome.status >= (400 if self._body_bytes else 500)
-        if (is_last or (is_alone and is_spoiled)) and self._transport is not None:
+        if is_spoiled and len(self._calls) == 1 and self._transport is not None:
             self._transport.close()
         self._calls.popleft()(outcome)
-        if is_last and not is_alone:  # the parser may hold more bytes already, and a client may have chosen them
-            self._fail(CallFailed(Fate.LOST, "the service closes after an earlier answer, or may send more than that"))
 
     def _may_still_be_at_work(self, outcome: Outcome) -> bool:
         """Say whether the answer is held until the service closes or is quiet, since its handler may write more.
 
         If we stopped reading first, such a write would raise, and not at every copy.
         """
-        return self._lets_finish and len(self._calls) == 1 and self._is_last(outcome)
+        return self._lets_finish and self._is_last(outcome)
 
     def _is_last(self, outcome: Outcome) -> bool:
+        """Say whether no answer can follow: the service closes, a 204 or 304 announces a body, or more may come."""
         return not self._parser.keep_alive or _may_send_more(outcome)
 
     def _let_finish(self, answer: Answer) -> None:
@@ -304,10 +296,6 @@ class Connection(asyncio.Protocol):
         self.abort()
         self._finishing = None
         self._calls.popleft()(answer)
-
-    def _may_be_early(self, last: Outcome) -> bool:
-        """Say whether a last answer may be to a later call: uvicorn refuses at once what it can't parse."""
-        return last.status >= 400 and len(self._calls) > 1
 
     def _acknowledge(self) -> None:
         """Have the kernel acknowledge at once what came.
@@ -334,13 +322,12 @@ class Connection(asyncio.Protocol):
             is_broken = status >= 200 or (self._answering and lost is Fate.UNANSWERED)  # a timeout may follow a 103
             self._fail(CallFailed(Fate.BROKEN if is_broken else lost, str(error), status))
             return
-        if outcome is not None and self._calls and not self._may_be_early(outcome):
+        if outcome is not None and len(self._calls) == 1:  # among several it is nobody's, like any last answer
             # An answer that ends with its connection looks whole if we cut it, or the service died meanwhile.
             # A refusal may end by a reset, as chance has it: the service has not read all of the body (Node).
             broken = (exc is not None and outcome.status < 400) or self._aborted or self._is_dying()
             broke_off = CallFailed(Fate.BROKEN, "the answer was cut off", outcome.status)
             self._calls.popleft()(broke_off if broken else outcome)
-            self._used = True  # the service did not hang up on the calls after that one
         self._fail(CallFailed(self._fate_after(exc), "the service closed the connection without an answer"))
 
     @property
