@@ -49,6 +49,14 @@ def drilled(tmp_path: Path, command: list[str], **more: Any) -> SidecarConfig:
 # --- what it is told -------------------------------------------------------------------------------------------------
 
 
+def test_a_stand_in_has_no_pipeline_where_the_living_copy_has_given_it_up(tmp_path: Path) -> None:
+    living = drilled(tmp_path, ["app"], pipeline=8)
+    assert drill.stand_in_config(living, tmp_path / "drill").app.pipeline == 8
+    (answers := Path(living.data_dir, "answers")).mkdir(parents=True)
+    (answers / "single-use").touch()
+    assert drill.stand_in_config(living, tmp_path / "drill").app.pipeline == 1
+
+
 def test_a_stand_in_has_a_port_and_places_of_its_own(tmp_path: Path) -> None:
     own, place = str(tmp_path / "app"), str(tmp_path / "place")
     living = drilled(

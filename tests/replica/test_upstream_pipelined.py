@@ -47,13 +47,13 @@ async def test_answers_that_come_together_are_matched_in_order(service: TinyServ
     assert service.connections == 1
 
 
-@pytest.mark.parametrize(("length", "fate"), [(b"Content-Length: 0\r\n", Fate.LOST), (b"", Fate.UNANSWERED)])
+@pytest.mark.parametrize("length", [b"Content-Length: 0\r\n", b""])
 async def test_a_refusal_that_ends_the_connection_is_not_taken_for_the_first_answer(
-    service: TinyService, connect: Connect, length: bytes, fate: Fate
+    service: TinyService, connect: Connect, length: bytes
 ) -> None:
     """So uvicorn refuses a method that it does not know, while it has not answered the calls before."""
     service.answer = raw(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n%b\r\n" % length, close=True)
-    assert (await Pipeline(connect(service, depth=4)).answered())[0] == (b"a", fate)
+    assert (await Pipeline(connect(service, depth=4)).answered())[0] == (b"a", Fate.LOST)
 
 
 async def test_nor_for_the_body_of_an_answer_that_has_begun(service: TinyService, connect: Connect) -> None:
@@ -165,7 +165,7 @@ async def test_calls_behind_an_answer_that_ends_a_fresh_connection_are_lost(
     _, writer = held.waiting[0]
     writer.write(b"HTTP/1.1 200 OK\r\n\r\na")
     writer.close()
-    assert await pipeline.answered() == [(b"a", Fate.UNANSWERED), *((body, Fate.LOST) for body in (b"b", b"c", b"d"))]
+    assert await pipeline.answered() == [(body, Fate.LOST) for body in (b"a", b"b", b"c", b"d")]
 
 
 async def test_a_call_behind_the_head_of_a_last_answer_takes_the_next_connection(

@@ -25,6 +25,7 @@ from outlive.config import SidecarConfig, child_environment
 from outlive.ops import ports
 from outlive.ops.mounts import HOME
 from outlive.ops.procs import die_with_parent, give_way
+from outlive.replica.answers_directory import DIRECTORY_NAME, SINGLE_USE
 from outlive.replica.drill import Stage
 from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.place import Place
@@ -152,6 +153,8 @@ def stand_in_config(config: SidecarConfig, home: Path, job: Job = "drill") -> Si
             command=in_command(app.command),
             env=dict(variable.split("=", 1) for variable in variables) | {"OUTLIVE_REPLICA": home.name},
             start_seconds=max(app.start_seconds, config.call_seconds, step_seconds),
+            # If the living copy has given up its pipeline, each replay of a stand-in would learn why by a rebuild.
+            pipeline=1 if Path(config.data_dir, DIRECTORY_NAME, SINGLE_USE).exists() else app.pipeline,
             state_dir=state_dir,
             place=place,
             home=None if app.home is None else str(home),

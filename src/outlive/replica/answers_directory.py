@@ -19,6 +19,8 @@ from outlive.replica.wrong_mark import mark_stopped
 DIRECTORY_NAME = "answers"
 """It is beside the replica's log."""
 LEDGER, REPORTS, LEFT_OUT = "ledger", "reports", "left-out"
+SINGLE_USE = "single-use"
+"""This file says that each call needs a connection of its own."""
 
 
 def refuse_without_answers(directory: Path) -> None:

@@ -271,6 +271,7 @@ class Applier:
         `_quiet`           a checkpoint is due                    `resume`
         `_troubled`        a call has failed                      `settle`, or a rebuild
         `rulings.admit`    the command is a suspect               its turn here, or a ruling
+        `_may_follow`      other commands are at the service      they are answered, or a pipeline takes it
         """
         while self.running and not (self._troubled or self._quiet) and len(self._sent) < self._depth:
             if not self._todo and not self._refill():

@@ -39,6 +39,7 @@ _GUNICORN = re.compile(rb"^server: gunicorn", re.IGNORECASE | re.MULTILINE)
 _UVICORN_REFUSAL = b"\r\n\r\nInvalid HTTP request received."
 """How uvicorn's answer ends to a call that it can't parse. It sends that at once, even in the middle of another.
 A body that ends like this can't be told from that, and costs a rebuild and the pipeline."""
+LAST_TOO_EARLY = "the service closes after an answer, or may send more than that, while later calls are on their way"
 
 
 class Fate(enum.Enum):
@@ -246,7 +247,7 @@ class Connection(asyncio.Protocol):
                 if self._is_last(outcome) and len(self._calls) > 1:
                     # The later calls are lost anyway, and this answer may be to one of them: uvicorn refuses at once
                     # what it can't parse, and `http.server` goes on if a handler gives no answer.
-                    self._fail(CallFailed(Fate.LOST, "the service closes after an answer, or may send more than that"))
+                    self._fail(CallFailed(Fate.LOST, LAST_TOO_EARLY))
                     return
                 self.moved_at = self._loop.time()
                 if self._may_still_be_at_work(outcome) and self._transport is not None:
@@ -279,9 +280,9 @@ class Connection(asyncio.Protocol):
         self._calls.popleft()(outcome)
 
     def _may_still_be_at_work(self, outcome: Outcome) -> bool:
-        """Say whether the answer is held until the service closes or is quiet, since its handler may write more.
+        """Say whether the answer to the only call is held until the service closes or is quiet.
 
-        If we stopped reading first, such a write would raise, and not at every copy.
+        Its handler may write more. If we stopped reading first, such a write would raise, and not at every copy.
         """
         return self._lets_finish and self._is_last(outcome)
 
@@ -322,13 +323,16 @@ class Connection(asyncio.Protocol):
             is_broken = status >= 200 or (self._answering and lost is Fate.UNANSWERED)  # a timeout may follow a 103
             self._fail(CallFailed(Fate.BROKEN if is_broken else lost, str(error), status))
             return
-        if outcome is not None and len(self._calls) == 1:  # among several it is nobody's, like any last answer
+        if outcome is None:
+            self._fail(CallFailed(self._fate_after(exc), "the service closed the connection without an answer"))
+        elif len(self._calls) != 1:
+            self._fail(CallFailed(Fate.LOST, LAST_TOO_EARLY))
+        else:
             # An answer that ends with its connection looks whole if we cut it, or the service died meanwhile.
             # A refusal may end by a reset, as chance has it: the service has not read all of the body (Node).
             broken = (exc is not None and outcome.status < 400) or self._aborted or self._is_dying()
             broke_off = CallFailed(Fate.BROKEN, "the answer was cut off", outcome.status)
             self._calls.popleft()(broke_off if broken else outcome)
-        self._fail(CallFailed(self._fate_after(exc), "the service closed the connection without an answer"))
 
     @property
     def _answering(self) -> bool:

@@ -186,7 +186,7 @@ class Failures:
             self.on_single_use()
 
     def _needs_second_try(self, fate: Fate) -> bool:
-        """Say whether a call that was cut off or reset is tried again, since a 502 for it may be false."""
+        """Say whether a call that was cut off or reset is tried again, since a 502 may be false. Notes each reset."""
         agreement, index = self._majority.agreement, self._applier.current_index
         if index <= agreement.agreed and not agreement.has_server_error(index):
             return False  # a 502 differs from the agreed answer, so this copy is rebuilt anyway

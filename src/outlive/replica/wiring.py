@@ -51,6 +51,7 @@ import structlog
 
 from outlive import limits
 from outlive.ordering import Ordering
+from outlive.replica.answers_directory import SINGLE_USE
 from outlive.replica.apply import Applier
 from outlive.replica.checkpoints import Checkpoints, Schedule
 from outlive.replica.desk import ID_BYTES, AnswerDesk, World
@@ -140,7 +141,7 @@ class Copy:
             self.trimmer = self._keep_snapshots(saving, mesh, reads, options, world)
         self.recovery = Recovery(options.state, service, ordering, applier, self.lane, self.pool, self._restorer)
         ordering.keeps_up = lambda: self.recovery.ready or self.recovery.serves_stale
-        self._single_use = options.answers / "single-use"
+        self._single_use = options.answers / SINGLE_USE
         self.lane.single_use = self._single_use.exists()
         self.recovery.failures.on_single_use = self._keep_single_use
         if saving is not None and saving.read_back is not None:
