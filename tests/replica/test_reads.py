@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator
 
 import pytest
 from tests.replica.parts import (
-    ALONE,
     Held,
     MemoryOrdering,
     Request,
@@ -55,7 +54,7 @@ class Copy:
         self.lane = Upstream(address, HttpLimits(), 1)
         self.pool = Upstream(address, HttpLimits(), 4, retry_lost=True, events_seconds_max=0)
         self.majority = agreeing(self.ordering)
-        self.applier = Applier(self.ordering, self.lane, self.majority, 1, ALONE)
+        self.applier = Applier(self.ordering, self.lane, self.majority, 1, self.ordering.membership)
         self.passes = Upstream(address, HttpLimits(), 4, retry_lost=True)
         self.reads = Reads(self.ordering, self.applier, self.pool, self.passes, exclusive=exclusive)
         self.ordering.on_delivered = self.majority.ahead.look

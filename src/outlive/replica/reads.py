@@ -6,7 +6,8 @@ read must never cross a write: reads take turns with the applier. The end of a h
 a service has to store the index before it begins to answer.
 
 A read may have seen writes that not all copies answer alike, and that may yet be undone. So its answer is held until a
-majority agrees on them, unless the client takes a stale one.
+majority agrees on them. A stale read waits for that only up to the index that its client names: this copy may have
+failed at a write that the others have acknowledged.
 
 A passed call may wait for reads and commands that the service makes through the front door meanwhile. So it has
 connections of its own, takes no turns, and may have changed something when its answer fails to come. It is not sent
@@ -149,7 +150,7 @@ class Reads:
         self._parked: list[Read] = []
         """Reads whose barrier is known and not yet applied, or that wait for their turn."""
         self._unconfirmed: deque[tuple[Index, int, Read, Reply]] = deque()
-        """Answers that may show commands which are not agreed: the last of those, and in which stretch it was."""
+        """Answers that rest on commands which are not agreed: the last of those, and in which stretch it was."""
 
     def __len__(self) -> int:
         return len(self._open)
@@ -170,9 +171,9 @@ class Reads:
     def release(self) -> None:
         """Send what has become due; called whenever something was applied."""
         while self._unconfirmed:
-            seen, stretch, read, reply = self._unconfirmed[0]
+            rests_on, stretch, read, reply = self._unconfirmed[0]
             same = stretch == self._applier.stretch
-            if same and seen > self._agreement.may_leave:
+            if same and rests_on > self._agreement.may_leave:
                 break
             self._unconfirmed.popleft()
             self._answer(read, reply if same else _refusal(READ_LOST))
@@ -306,11 +307,12 @@ class Reads:
             read.repeated = True
             self._park(read)
             return
-        reply, seen = _reply(read, answer), self._applier.last_sent
-        if read.mode is ReadMode.LINEARIZABLE and read.stretch != self._applier.stretch:
+        reply = _reply(read, answer)
+        rests_on = self._applier.last_sent if read.mode is ReadMode.LINEARIZABLE else read.at_least
+        if read.mode is not ReadMode.PASS and read.stretch != self._applier.stretch:
             self._answer(read, _refusal(READ_LOST))  # it may show what that service did wrongly
-        elif read.mode is ReadMode.LINEARIZABLE and seen > self._agreement.may_leave:
-            self._unconfirmed.append((seen, self._applier.stretch, read, reply))
+        elif read.mode is not ReadMode.PASS and rests_on > self._agreement.may_leave:
+            self._unconfirmed.append((rests_on, self._applier.stretch, read, reply))
         else:
             self._answer(read, reply)
 
