@@ -96,7 +96,10 @@ LEFT_OUT = (
 ONE_READER = "%s answers all reads meanwhile; to see what another copy holds, ask its app port (`outlive ps`)"
 UNDECIDED_HINT = "a copy that is away or behind may settle it; else see `outlive deadletter list`"
 NO_DRILL = "no replica has finished a restore drill since its last start: one begins after two new snapshots"
-NOBODY_RESTORED = "no copy serves: if a new version can't take the old one's state, run the old one again"
+NOBODY_RESTORED = (
+    "no copy serves: if a new version can't take the old one's state,"
+    " mend it and run with --keep-log, or run the old one again"
+)
 NOBODY_EXECUTES = "the service is not up at any replica: if that lasts, the leader's log says why"
 NO_MAJORITY = (
     "too many replicas have stopped: `outlive logs` says why; if their data is lost, `outlive stop`, and then"
