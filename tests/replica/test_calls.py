@@ -100,3 +100,18 @@ async def test_a_handler_that_sends_more_after_a_last_answer_is_not_cut_off(head
                 await asyncio.sleep(0.01)
         await until(lambda: answers)
     assert [type(answer) for answer in answers] == [Outcome]
+
+
+async def test_an_answer_that_comes_before_the_call_is_its_answer() -> None:
+    """A server may shed load as it accepts, and uvloop may read that before the call is made."""
+    answers: list[Answer] = []
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        new = functools.partial(Connection, HttpLimits(), 1, lambda: False, lets_finish=True)
+        connection = await connect(listener.getsockname(), new)
+        assert isinstance(connection, Connection)
+        with listener.accept()[0] as served:
+            served.sendall(http(b"busy", 503, b"Connection: close\r\n"))
+        await until(lambda: connection._early or not connection.open)
+        connection.call(post(b""), b"POST", answers.append)
+        await until(lambda: answers)
+    assert answers == [Outcome(503, b"", b"busy")]

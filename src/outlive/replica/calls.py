@@ -136,6 +136,8 @@ class Connection(asyncio.Protocol):
         self._opened_at = self.moved_at
         self._events_seen_at = float("-inf")
         """When the answer under way was first seen to be a stream of events."""
+        self._early = b""
+        """What came before the first call was made: a server may shed load as it accepts."""
         self._aborted = False
         self._used = False
         """It has brought an answer."""
@@ -170,6 +172,9 @@ class Connection(asyncio.Protocol):
     def call(self, data: bytes, method: bytes, done: Callable[[Answer], None]) -> None:
         """Send a request; `done` is called once, from a later event."""
         self._parser.expect(method)
+        if self._early:
+            self._loop.call_soon(self._take_early, self._early)
+            self._early = b""
         self._body_bytes = len(data) - data.find(b"\r\n\r\n") - 4
         if self._body_bytes and method in BODILESS_METHODS:
             self._sent_last = True
@@ -214,6 +219,12 @@ class Connection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
+    def _take_early(self, data: bytes) -> None:
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.resume_reading()
+        if self._calls:
+            self.data_received(data)
+
     def _flush(self) -> None:
         unsent, self._unsent = self._unsent, []
         self._write(b"".join(unsent))
@@ -232,6 +243,10 @@ class Connection(asyncio.Protocol):
         """Take bytes of answers."""
         if self._finishing is not None:
             self._received_at = self._loop.time()
+            return
+        if not (self._calls or self._used) and self._transport is not None:
+            self._early = data
+            self._transport.pause_reading()  # or its end could be seen before the call, too
             return
         if (self._is_proxied or not (self._used or self._parser.started)) and self._is_dying():
             # A connection waits in the queue of the listening socket, from which an empty new worker may have taken it.
