@@ -143,7 +143,7 @@ class Connection(asyncio.Protocol):
         """It has brought an answer."""
         self._body_bytes = 0
         """Of the last call."""
-        self._sent_last = False
+        self._retired = False
         """No other call may follow here: the service was told so, may send too much, or is left to finish."""
 
     @property
@@ -163,7 +163,7 @@ class Connection(asyncio.Protocol):
     @property
     def room(self) -> bool:
         """Say whether one more call may be sent now: the answer that has begun may be the last."""
-        return len(self._calls) < self._depth and self._parser.keep_alive and not self._sent_last
+        return len(self._calls) < self._depth and self._parser.keep_alive and not self._retired
 
     def seconds_worked(self, now: float) -> float:
         """Return how long the service has been at the first call. Our own wait for it to be quiet does not count."""
@@ -177,11 +177,11 @@ class Connection(asyncio.Protocol):
             self._early = b""
         self._body_bytes = len(data) - data.find(b"\r\n\r\n") - 4
         if self._body_bytes and method in BODILESS_METHODS:
-            self._sent_last = True
+            self._retired = True
             if self._body_bytes <= READ_WITH_HEAD_BYTES or not self._lets_finish:
                 data = data.replace(b"\r\n", b"\r\nConnection: close\r\n", 1)
         if method == b"HEAD":
-            self._sent_last = True  # some services send the body all the same, which would begin the next answer
+            self._retired = True  # some services send the body all the same, which would begin the next answer
         if not self._calls:
             self.moved_at = self._loop.time()
             self._write(data)
@@ -209,7 +209,7 @@ class Connection(asyncio.Protocol):
 
     def retire(self) -> None:
         """End the connection once its calls are answered."""
-        self._sent_last = True
+        self._retired = True
         if not self._calls:
             self.abort()
 
@@ -288,8 +288,8 @@ class Connection(asyncio.Protocol):
         After a 5xx uvicorn closes without saying so. Other servers refuse a body unread, and take it for the next call.
         If more calls are on their way, the connection stays for their answers.
         """
-        self._used, self._sent_last = True, self._sent_last or self._is_last(outcome)
-        is_spoiled = self._sent_last or outcome.status >= (400 if self._body_bytes else 500)
+        self._used, self._retired = True, self._retired or self._is_last(outcome)
+        is_spoiled = self._retired or outcome.status >= (400 if self._body_bytes else 500)
         if is_spoiled and len(self._calls) == 1 and self._transport is not None:
             self._transport.close()
         self._calls.popleft()(outcome)
@@ -306,7 +306,7 @@ class Connection(asyncio.Protocol):
         return not self._parser.keep_alive or _may_send_more(outcome)
 
     def _let_finish(self, answer: Answer) -> None:
-        self._finishing, self._received_at, self._sent_last = answer, self._loop.time(), True
+        self._finishing, self._received_at, self._retired = answer, self._loop.time(), True
 
     def _finish(self, answer: Answer) -> None:
         self.abort()
