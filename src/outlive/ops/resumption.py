@@ -47,7 +47,7 @@ from outlive.ops.version import (
 )
 from outlive.replica.difference import Difference
 
-BY_LOG = "the log is executed instead, and those snapshots are moved to snapshots.unused"
+BY_LOG = "snapshots that the log can stand in for are moved to snapshots.unused, and the log is executed instead"
 NOT_BY_LOG = (
     "warning: --trust log changes nothing: there is no snapshot that every replica's log can stand in for - if only one"
     " log is cut that far, see docs/snapshots.md, The cross-check; the log from before a deploy is in before-N"
