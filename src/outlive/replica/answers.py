@@ -409,7 +409,7 @@ def largest_side(answers: list[bytes]) -> int:
 
 
 def told_by_majority(told: Collection[bytes], majority: int) -> bytes:
-    """Return the digests that so many agree on, from the first up to where one of them ends or differs.
+    """Return leading digests that so many agree on. More may follow, so the caller asks again after these.
 
     If a majority has forgotten an answer, and nobody tells one, UNKNOWN is agreed.
     """

@@ -133,7 +133,8 @@ class Applier:
         self.executions = 0
         """Calls made to the service since this process began; replays count."""
         self.holds = 0
-        """Readers that must not see a write under way, a last checkpoint, a stand-in's end. No command is taken now."""
+        """No command is taken while this is above 0. It is raised by `reads` for a read that must not see a write under
+        way, by `checkpoints` for the last one before a stop, and by `stand_in` where a stand-in has to stop."""
         self.until: Index = FOR_EVER
         """No command after this one is taken: the service has to show that it outlives those before."""
         self.alone_until: Index = 0

@@ -214,7 +214,7 @@ class Connection(asyncio.Protocol):
             self.abort()
 
     def abort(self) -> None:
-        """Drop the connection; calls on it fail."""
+        """Drop the connection. Its calls fail, except one whose whole answer is held until the service closes."""
         self._aborted = True
         if self._transport is not None:
             self._transport.abort()
@@ -366,6 +366,9 @@ class Connection(asyncio.Protocol):
         closed in order                       the handler raised                        UNANSWERED
         reset, after a large body             the row above, or the one below           RESET
         reset otherwise, or aborted by Linux  a firewall, or `ss --kill`                CUT_OFF
+
+        A server that closes as it accepts may do so before the call is written, or after. Both count alike, or that
+        race would make copies differ.
         """
         if self._used:
             return Fate.LOST

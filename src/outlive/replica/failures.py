@@ -127,6 +127,7 @@ class Failures:
         UNANSWERED, BROKEN or MALFORMED   502, see `broken_off`        the same, and compared with the agreed one
 
         A SILENT call makes no suspect if the service had missed its signs of life before.
+        The call may also be a read that a `contract` service leaves unanswered. Then no command is at the service.
         An agreed 503 that gets no answer twice in a row is left out: see `_agreed_got_no_answer`.
         """
         while True:

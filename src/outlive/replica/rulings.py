@@ -289,7 +289,7 @@ class Rulings:
     # --- what happened here ------------------------------------------------------------------------------------------
 
     def failed(self, first: Index, cause: Cause, *, alone: bool = True, tried: bool = False) -> None:
-        """Learn that the service ended, or was silent for too long, with this command as the first on its way.
+        """Learn that the service or its connection ended, or it hung, with this command as the first on its way.
 
         `alone` says that it had nothing else to do, and `tried` that this was its trial under the last sidecar.
         """

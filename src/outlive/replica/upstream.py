@@ -142,7 +142,7 @@ class Upstream:
             self._with_room.pop().abort()
 
     def reset(self) -> None:
-        """Drop every connection and every call on or before one; they fail, and none of them is sent any more."""
+        """Drop every connection and every waiting call. None is sent any more; those under way end as in `abort`."""
         self._resets += 1
         waiting, self._queue = self._queue, deque()
         for connection in (*self._full, *self._with_room):
