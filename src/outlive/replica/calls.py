@@ -367,8 +367,7 @@ class Connection(asyncio.Protocol):
         reset, after a large body             the row above, or the one below           RESET
         reset otherwise, or aborted by Linux  a firewall, or `ss --kill`                CUT_OFF
 
-        A server that closes as it accepts may do so before the call is written, or after. Both count alike, or that
-        race would make copies differ.
+        A server that closes as it accepts closes in order if the call is not written yet, and resets if it is.
         """
         if self._used:
             return Fate.LOST

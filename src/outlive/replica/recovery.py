@@ -16,7 +16,7 @@ Six parts keep count of cycles that come to nothing:
     the service     the pause before its next start; it does not grow after `_reset_penalties`
 
 Readiness also ends while the copy lags too far behind, so that clients are not made to wait for it; the cluster does
-not wait. A copy that differs is `lagging`, too, during the scan before its rebuild (see `agreement`).
+not wait. A ready copy that differs is `lagging`, too, during the scan before its rebuild (see `agreement`).
 """
 
 from __future__ import annotations

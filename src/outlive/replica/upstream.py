@@ -53,7 +53,7 @@ class Upstream:
         events_seconds_max: float = math.inf,
     ) -> None:
         self.patient: Callable[[], bool] = lambda: False
-        """Whether calls get more time: the command is agreed, or a peer has answered it, so it is known to end."""
+        """Whether calls get more time, since the command is known to end: see `Applier._is_patient`."""
         self.is_dying: Callable[[], bool] = lambda: False
         """Whether the service has died, or is just about to."""
         self.is_proxied: Callable[[], bool] = lambda: False
