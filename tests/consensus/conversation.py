@@ -142,6 +142,7 @@ class Network:
         """What any member has delivered; all that deliver a slot must agree."""
         self.loses: Callable[[Letter], bool] = lambda letter: False
         self.lagging: set[ReplicaId] = set()
+        self.spare_voters: list[ReplicaId] | None = None
         self.watch: Callable[[ReplicaId, Effect], None] = lambda me, effect: None
         """Told of every effect, in order."""
         self._core = core
@@ -180,7 +181,7 @@ class Network:
         """Let time pass, for all members or for `who`, and let them talk after each tick."""
         for _ in range(count):
             for me in who or tuple(self.members):
-                self.step(me, Tick(keeps_up=me not in self.lagging))
+                self.step(me, Tick(me not in self.lagging, self.spare_voters))
             self.talk()
 
     def talk(self) -> None:

@@ -158,6 +158,17 @@ def test_a_learner_whose_copy_lags_does_not_keep_a_lost_voter_in(core: CoreType)
     assert membership(net, ONE).voters == (ONE, TWO, FOUR)
 
 
+def test_a_voter_that_is_not_spare_stays_and_what_was_spare_before_a_change_counts_no_more(core: CoreType) -> None:
+    net = led(core)
+    net.spare_voters = [TWO, THREE]
+    net.tick(SETTLING)
+    assert net.change(ONE, Change(ONE, None)) == "replica 1 may have answers that the others still lack; ask again"
+    assert net.change(ONE, Change(THREE, None)) == ""
+    assert net.change(ONE, Change(TWO, None)) == "replica 2 may have answers that the others still lack; ask again"
+    net.tick()
+    assert net.change(ONE, Change(TWO, None)) == ""
+
+
 def test_a_learner_that_never_comes_holds_up_nothing_and_may_be_removed(core: CoreType) -> None:
     net = led(core)
     assert net.change(ONE, Change(FOUR, address(FOUR))) == ""

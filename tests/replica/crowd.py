@@ -21,7 +21,7 @@ from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.notes import FOR_EVER, Electorate
 from outlive.sim.clock import UNITS_PER_SECOND, Clock
 from outlive.sim.loop import Loop
-from outlive.types import Index, ReplicaId
+from outlive.types import Index, Membership, ReplicaId
 
 RIGHT = 0
 
@@ -166,6 +166,16 @@ class Copy:
         self.agreement.on_agreed = self.release
 
     @property
+    def version(self) -> int:
+        """Return how many changes of the voters this copy has read."""
+        return sum(first <= self.known + 1 for first, _ in self.crowd.voters) - 1
+
+    def spare_voters(self) -> list[ReplicaId]:
+        """Return whom this copy would remove if it led."""
+        membership = Membership(len(self.crowd.voters) - 1, self.crowd.voters[-1][1].voters, (), (), ReplicaId(9))
+        return self.agreement.voters.spare(membership, self.crowd.length)
+
+    @property
     def electorate(self) -> Electorate:
         """Return who votes, as far as this copy knows the log."""
         return next(electorate for first, electorate in reversed(self.crowd.voters) if first <= self.known + 1)
@@ -231,17 +241,23 @@ class Copy:
         first = self.agreement.executed + 1
         last = min(first + count - 1, self.crowd.length)
         self.known = max(self.known, last)
+        if self.version == len(self.crowd.voters) - 1:
+            self.spare_voters()  # a tick, which tells of the last change
         for index in range(first, last + 1):
             digest = self.answers[index] = answer(index, self.mood)
             self.crowd.given[index][self.me].add(digest)
             self.loop.happen(partial(self.agreement.record, index, digest, more=index < last))
             self.release()
 
+    def is_held_to(self, index: Index) -> bool:
+        """Say whether its answer counts. No client waits for one to a command that all peers' snapshots stand for."""
+        return index >= self.agreement._ledger.first
+
     def release(self) -> None:
         """Let leave what may."""
         while self.released < self.agreement.confirmed:
             self.released += 1
-            if self.answers[self.released] != UNKNOWN:
+            if self.answers[self.released] != UNKNOWN and self.is_held_to(self.released):
                 self.crowd.leaves(self.released, self.answers[self.released])
 
 

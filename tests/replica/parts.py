@@ -66,6 +66,7 @@ class MemoryOrdering:
         self.on_delivered: Callable[[], None] = lambda: None
         self.on_snapshot_needed: Callable[[Slot], None] = lambda slot: None
         self.keeps_up: Callable[[], bool] = lambda: True
+        self.spare_voters: Callable[[], list[ReplicaId] | None] = lambda: None
         self.log = [] if log is None else log
         self.membership = founding({ReplicaId(number): f"127.0.0.1:{number}" for number in range(1, replicas + 1)})
         self.base = NO_BASE

@@ -532,7 +532,7 @@ NETWORKS = st.builds(Network, st.sampled_from([0, 10, 50]), st.sampled_from([0, 
 def walk(crowd: Crowd, steps: list[tuple[str, int, int]], *, astray: bool) -> None:
     """Let things happen to copies; `astray` says whether services may answer by chance.
 
-    If so, voters are changed only when nothing is open: those who come can't know of answers that only others gave.
+    If so, only a spare voter is removed: those who stay can't know of answers that only others gave.
     """
     for kind, who, how in steps:
         copy = [*crowd.copies.values()][who % len(crowd.copies)]
@@ -549,14 +549,16 @@ def walk(crowd: Crowd, steps: list[tuple[str, int, int]], *, astray: bool) -> No
         elif kind == "snapshot":
             crowd.snapshots.append(copy.agreement.confirmed)
         elif kind == "rebuild":
+            crowd.pass_time(limits.ANSWERS_DELAY_SECONDS)  # no service starts before its last answers are on file
             copy.rebuild(crowd.rng.choice(crowd.snapshots))
         elif kind == "restart":
             copy.restart(crowd.rng.choice(crowd.snapshots))
         elif kind == "go_away":
             crowd.away = {copy.me} if how > 4 else set()
-        elif kind == "change_voters" and (not astray or crowd.agrees):
-            voters = {*crowd.voters[-1][1].voters} ^ {copy.me}
-            crowd.let_vote(*sorted(voters or {copy.me}))
+        elif kind == "change_voters":
+            voters, leader = {*crowd.voters[-1][1].voters}, crowd.rng.choice([*crowd.copies.values()])
+            if not astray or copy.me not in voters or copy.me in leader.spare_voters():
+                crowd.let_vote(*sorted(voters ^ {copy.me} or {copy.me}))
 
 
 @settings(deadline=None, max_examples=150)
@@ -587,6 +589,7 @@ def test_no_answer_that_left_changes_though_services_go_astray(
         crowd.pass_time(5)
         for copy, mood in zip(crowd.copies.values(), moods, strict=True):
             wrong = [index for index, digest in copy.answers.items() if crowd.left.get(index, digest) != digest]
+            wrong = [*filter(copy.is_held_to, wrong)]
             assert copy.troubles or not wrong, f"copy {copy.me} goes on with wrong answers to {wrong}, in mood {mood}"
         if set(moods) == {RIGHT} and not any(copy.splits or copy.troubles for copy in crowd.copies.values()):
             assert len(crowd.left) == crowd.length

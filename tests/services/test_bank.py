@@ -132,3 +132,27 @@ def test_a_hung_service_leaves_the_shared_front(services: Services) -> None:
     bank.settled()
     truth = dict.fromkeys([*load.answered, *(f"shared-{number}" for number in range(60))], 1)
     assert states(bank, "/accounts") == [truth] * 3
+
+
+def remove(at: Replica, name: str) -> Answer:
+    with Client(at.admin_url) as admin:
+        version = admin.ask("GET", "/members").headers["etag"]
+        return admin.ask("POST", "/members", {"remove": {"replica": int(name[1:])}}, If_Match=version)
+
+
+@pytest.mark.slow
+def test_most_voters_are_not_removed_while_the_rest_may_lack_an_answer(services: Services) -> None:
+    """The leader can't know that the two who go have not agreed on the slow write, and told its client."""
+    bank = services.uvicorn("bank", "--call-seconds", "30")
+    leader = bank.leader()
+    first, second = (replica.name for replica in bank.status().replicas if replica.name != leader.name)
+    with ThreadPoolExecutor() as pool, Client(leader.client_url) as client:
+        paid = pool.submit(client.ask, "POST", "/interest?seconds=4")
+        eventually(lambda: bank.replica(leader.name).lag, 3, "the write is ordered")
+        assert remove(leader, first).status == 200
+        refusals = []
+        while (answer := remove(leader, second)).status != 200:
+            refusals.append(json.loads(answer.body)["title"])
+        assert bank.replica(leader.name).lag == 0
+        assert paid.result().status == 200
+    assert f"replica {second[1:]} may have answers that the others still lack; ask again" in refusals

@@ -31,6 +31,8 @@ class Tick(NamedTuple):
 
     keeps_up: bool = True
     """Whoever executes the log here is level with the others. Only a learner heeds it: see `Member._ask_to_vote`."""
+    spare_voters: list[ReplicaId] | None = None
+    """Those that whoever executes the log can do without; None if it needs none. A leader removes no other voter."""
 
 
 class Proposed(NamedTuple):

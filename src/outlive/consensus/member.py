@@ -85,6 +85,8 @@ class Member(ABC):
         way and says too little."""
         self._change_tokens: dict[int, int] = {}
         """The query of the change last asked for here, and its token."""
+        self._spare_voters: list[ReplicaId] | None = None
+        """As the last tick told. After a change there are none until the next tick."""
 
     # --- what a protocol adds ----------------------------------------------------------------------------------------
 
@@ -343,6 +345,10 @@ class Member(ABC):
     def _others(self) -> tuple[ReplicaId, ...]:
         return tuple(member for member in self._membership.members if member != self._me)
 
+    def _tick(self, event: Tick) -> None:
+        self._spare_voters = event.spare_voters
+        self._on_tick(event)
+
     def _votes(self) -> bool:
         return self._me in self._membership.voters
 
@@ -385,7 +391,13 @@ class Member(ABC):
         others = changes.refusal(self._membership, change, self._membership.members)
         if refusal and not others and not self._leader_state.has_heard_from_all():
             return f"{refusal} so far; ask again"
+        if not refusal and self._is_needed(change.replica):
+            return f"replica {change.replica} may have answers that the others still lack; ask again"
         return refusal
+
+    def _is_needed(self, replica: ReplicaId) -> bool:
+        spare = self._spare_voters
+        return replica in self._membership.voters and spare is not None and replica not in spare
 
     def _changes(self) -> bool:
         return self._leader_state.wanted is not None or self._leader_state.changing > self._chosen
@@ -436,6 +448,7 @@ class Member(ABC):
         """Take note that a membership is chosen, and tell whoever asked for it."""
         self._settled = membership
         self._settled_moved = True
+        self._spare_voters = None if self._spare_voters is None else []
         self._out.effects.append(Reconfigured(membership))
         asked, self._leader_state.asked = self._leader_state.asked, None
         if asked is not None and asked.membership == membership:
@@ -478,7 +491,7 @@ class Member(ABC):
 
 
 _EVENTS: dict[type[Any], Callable[[Any, Any], None]] = {
-    Tick: lambda member, event: member._on_tick(event),
+    Tick: Member._tick,
     Proposed: Member._on_proposed,
     ReadRequested: Member._on_read_requested,
     Received: Member._on_received,

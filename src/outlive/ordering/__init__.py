@@ -51,6 +51,8 @@ class Ordering(Protocol):
     """Called when a peer's log starts at that slot, after the end of ours. It may be told only once."""
     keeps_up: Callable[[], bool]
     """Whether this copy answers about as soon as the others. Until then no majority is made to depend on a newcomer."""
+    spare_voters: Callable[[], list[ReplicaId] | None]
+    """The voters that may be removed now; None if the log is all that the others need of them."""
 
     @property
     def writable(self) -> bool:

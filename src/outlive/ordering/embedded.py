@@ -80,6 +80,7 @@ class EmbeddedOrdering:
         self.on_delivered: Callable[[], None] = lambda: None
         self.on_snapshot_needed: Callable[[Slot], None] = lambda slot: None
         self.keeps_up: Callable[[], bool] = lambda: True
+        self.spare_voters: Callable[[], list[ReplicaId] | None] = lambda: None
         self._me = me
         self._core = core
         self._codec = codec
@@ -144,7 +145,7 @@ class EmbeddedOrdering:
     def _tick(self) -> None:
         if self._running:
             self._loop.call_later(limits.TICK_SECONDS, self._tick)
-            self._step(Tick(self.keeps_up()))
+            self._step(Tick(self.keeps_up(), self.spare_voters()))
             self._room_ticks += 1
             if self._room_ticks >= limits.ROOM_TICKS:
                 self._look_at_disk()

@@ -17,7 +17,7 @@ counts. The table "A copy that differs" in ARCHITECTURE.md has all cases. At fir
 No second answer can be agreed, for two majorities share a copy, and only one answer of each copy counts. A rebuilt copy
 is held to what it told before. Only after a wrong answer does it answer anew, once `Peer.hold_to` has dropped the old.
 One whose ledger says UNKNOWN goes with the first answer that it hears. Majorities two changes of members apart need not
-share a copy: see `_may_contradict`. Notes in the log may `excuse` an agreed answer, so that only its status counts. An
+share a copy: see `voters`. Notes in the log may `excuse` an agreed answer, so that only its status counts. An
 operator's may set its command aside, or give a success up as lost. The exception is a power cut: it may take a
 ledger's last second, so that a copy votes twice (`may_have_forgotten`). Decision 0020 says why we accept that.
 After a change of the ignored fields, a success that is not agreed counts only once the copy has given it again.
@@ -62,7 +62,6 @@ from outlive.replica.answers import (
     largest_side,
     matches,
     matching_count,
-    may_have_other_majority,
     of_other_requests,
     told_by_majority,
     without_fields,
@@ -73,6 +72,7 @@ from outlive.replica.notes import FOR_EVER, NEVER, ReadLog
 from outlive.replica.omissions import Omissions
 from outlive.replica.other_log import outvoted
 from outlive.replica.peers import CODEC, Answers, AskAnswers, Peer, PeerChannel, Peers, decoded, has_other_log
+from outlive.replica.voters import Voters
 from outlive.types import Index, ReplicaId
 
 log = structlog.get_logger(room="replica")
@@ -131,6 +131,7 @@ class Agreement:
         """From this index on the service's answers do not count, and it is to be rebuilt; 0 if they all count."""
         self._failed_once: set[Index] = set()
         self._peers = Peers(me, self._loop.time)
+        self.voters = Voters(me, ahead, self._peers)
         self._told: Index = 0
         """The last digest that all peers were told."""
         self._disputed: Index = 0
@@ -392,10 +393,12 @@ class Agreement:
     def _tell(self, to: tuple[ReplicaId, ...], first: Index) -> Index:
         """Tell digests from `first` on, as many as a message holds; return the last."""
         self._ledger.keep(self.agreed)
+        self.voters.kept = self.agreed
         first = max(min(first, self.agreed + 1), self._ledger.first)
         digests = self._ledger.run(first, min(first + limits.ANSWERS_TOLD_MAX - 1, self._ledger.may_tell(self.agreed)))
         before = self._ledger.run(max(first - limits.ANSWERS_OVERLAP, self._ledger.first), first - 1)
-        message = Answers(first, digests, self.agreed, self._ledger.first, self._now_ms(), self._ledger.kind, before)
+        oldest, version = self._ledger.first, self.voters.version
+        message = Answers(first, digests, self.agreed, oldest, self._now_ms(), self._ledger.kind, before, version)
         self._channel.send(to, CODEC.encode(message))
         return first + len(digests) // DIGEST_BYTES - 1
 
@@ -450,8 +453,8 @@ class Agreement:
         for peer in self._peers.values():
             if peer.agreed >= first and (digests := peer.digests(first, min(peer.agreed, end - 1))):
                 return digests
-        if first > self._ahead.known:
-            return b""  # a change of members before it may not be known yet
+        if first > self._ahead.known or self._ahead.version < self.voters.version:
+            return b""  # a change of members may not be read yet
         return self._count(first, min(self._ahead.known, end - 1))
 
     def _count(self, first: Index, last: Index) -> bytes:
@@ -476,22 +479,7 @@ class Agreement:
         return digests
 
     def _may_contradict(self, index: Index, digest: bytes) -> bool:
-        """Say whether earlier voters may have agreed on another answer: one has told it, or is away and may yet.
-
-        Say that 1 and 2 answered X, and 3 answered Y. Then 1 told its client, died unheard, and was replaced by 4. If
-        3 and 4 agreed on Y, the client's answer would change. Nobody can tell what 1 said, so an operator decides.
-        """
-        heard = {self._me, *filter(self._peers.is_here, self._peers)}
-        away = {*self._ahead.electorate.voters} - heard
-        given = {replica: peer.once_given(index) for replica, peer in self._peers.items()}
-        given[self._me], reported = self._ledger.run(index, index), self.reported(index)
-        for electorate in self._ahead.electorates_since(index):
-            voters = [voter for voter in electorate.voters if reported.get(voter) != NEVER]
-            told = {voter: given.get(voter) or reported.get(voter, b"") for voter in voters}
-            may_yet_tell = any(not told[voter] for voter in away & told.keys())
-            if may_have_other_majority(told.values(), digest, electorate.majority, may_yet_tell=may_yet_tell):
-                return True
-        return False
+        return self.voters.may_contradict(index, digest, self._ledger.run(index, index), self.reported(index))
 
     def _join(self, index: Index) -> None:
         """Take a peer's answer for the one that this copy forgot. If it went with any, two could have a majority.

@@ -136,6 +136,11 @@ class ReadLog(Protocol):
         ...
 
     @property
+    def version(self) -> int:
+        """Of the last membership that was read."""
+        ...
+
+    @property
     def electorate(self) -> Electorate:
         """Whose answers count, up to there."""
         ...
@@ -214,6 +219,11 @@ class LogAhead:
     def caught_up(self) -> bool:
         """Whether all of the log that is known here was read."""
         return self._read >= self._ordering.status().point
+
+    @property
+    def version(self) -> int:
+        """Of the last membership that was read."""
+        return self._membership.version
 
     @property
     def electorate(self) -> Electorate:

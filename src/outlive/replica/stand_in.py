@@ -83,6 +83,7 @@ class Past:
         self.on_delivered: Callable[[], None] = lambda: None
         self.on_snapshot_needed: Callable[[Slot], None] = lambda slot: None
         self.keeps_up: Callable[[], bool] = lambda: True
+        self.spare_voters: Callable[[], list[ReplicaId] | None] = lambda: None
         self.writable = False
         self.membership = membership
         self.base = base

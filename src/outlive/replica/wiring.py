@@ -32,6 +32,7 @@ Nobody tells AnswerDesk that the service is gone. It sees that `Applier.stretch`
 
 Questions are set the same way. Rulings asks Reads whether the service `is_reading`, before it lets a suspect in.
 The ordering asks Recovery whether the copy `keeps_up`, before it lets a newcomer vote.
+It asks Agreement for the `spare_voters`, and removes no other.
 Questions about real directories and processes are set by `ops/compose.py`: `Starter.can_be_emptied`, the driver's
 `is_port_shared`, and `has_new_worker` and `uses_state_dir` of Checkpoints.
 Applier sets two itself. The lane asks Agreement whether to be `patient` with a command.
@@ -141,6 +142,7 @@ class Copy:
             self.trimmer = self._keep_snapshots(saving, mesh, reads, options, world)
         self.recovery = Recovery(options.state, service, ordering, applier, self.lane, self.pool, self._restorer)
         ordering.keeps_up = lambda: self.recovery.ready or self.recovery.serves_stale
+        ordering.spare_voters = lambda: majority.agreement.voters.spare(ordering.membership, ordering.last_index)
         self._single_use = options.answers / SINGLE_USE
         self.lane.single_use = self._single_use.exists()
         self.recovery.failures.on_single_use = self._keep_single_use

@@ -1,0 +1,86 @@
+"""How an agreed answer outlasts changes of the voters.
+
+Answers are counted among the present voters, and majorities two changes apart need not share a copy. The log is safe
+from that, since each change is chosen after all that came before it. Answers are agreed later, beside the log, so they
+need two rules of their own:
+
+    `may_contradict`   no answer is agreed while one who still votes may know of another that earlier voters agreed on
+    `spare`            no voter is removed if that could leave nobody who knows
+
+Say that 1 and 2 have agreed on an answer while 3 was away. Either may go, but the other has to stay until 3 has heard
+it. Else 3 would execute the command, and agree with itself on whatever it answers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from outlive.replica.answers import may_have_other_majority
+from outlive.replica.notes import NEVER, Electorate, ReadLog
+from outlive.replica.peers import Peers
+from outlive.types import Index, Membership, ReplicaId
+
+
+class Voters:
+    """What replica `me` can tell of the present voters and earlier ones, from the log and from what `peers` told."""
+
+    def __init__(self, me: ReplicaId, ahead: ReadLog, peers: Peers) -> None:
+        self.kept: Index = 0
+        """This replica's ledger has the agreed answers up to here on file, as a peer's has those that it tells."""
+        self.version = 0
+        """Of the last membership that `spare` was given. The log may not be read so far yet."""
+        self._me = me
+        self._ahead = ahead
+        self._peers = peers
+        self._changed_by: Index = 0
+        """All commands after this one were ordered under that membership."""
+
+    def may_contradict(self, index: Index, digest: bytes, own: bytes, reported: Mapping[ReplicaId, bytes]) -> bool:
+        """Say whether earlier voters may have agreed on another answer than `digest`: one has told it, or may yet.
+
+        Say that 1 and 2 answered X, and 3 answered Y. Then 1 told its client, died unheard, and was replaced by 4. If
+        3 and 4 agreed on Y, the client's answer would change. Nobody can tell what 1 said, so an operator decides.
+        `own` is this copy's answer, and `reported` has those in the log.
+        """
+        given = {replica: peer.once_given(index) for replica, peer in self._peers.items()} | {self._me: own}
+        unheard = {voter for voter in self._ahead.electorate.voters if self._may_yet_tell(voter, index)}
+        for electorate in self._ahead.electorates_since(index):
+            voters = [voter for voter in electorate.voters if reported.get(voter) != NEVER]
+            told = {voter: given.get(voter) or reported.get(voter, b"") for voter in voters}
+            may_yet_tell = any(not told[voter] for voter in unheard & told.keys())
+            if may_have_other_majority(told.values(), digest, electorate.majority, may_yet_tell=may_yet_tell):
+                return True
+        return False
+
+    def _may_yet_tell(self, voter: ReplicaId, index: Index) -> bool:
+        """Say whether a voter may have agreed on a command among earlier voters, though it has told no answer.
+
+        It may if it is away, or its last word is from before the last change. One that is past the command tells
+        the answer only when it is asked.
+        """
+        if (peer := self._peers.get(voter)) is None:
+            return voter != self._me
+        return not self._peers.is_here(voter) or peer.version < self._ahead.version or peer.agreed >= index
+
+    def spare(self, membership: Membership, last_index: Index) -> list[ReplicaId]:
+        """Return the voters that may be removed now. Called at each tick; `last_index` is the end of the log."""
+        if membership.version != self.version:
+            self.version, self._changed_by = membership.version, last_index
+        return [voter for voter in membership.voters if self._is_enough({*membership.voters} - {voter})]
+
+    def _is_enough(self, rest: set[ReplicaId]) -> bool:
+        """Say whether each answer that may have left is known to a majority of the `rest`, or was given by one of them.
+
+        Most of one membership is never removed at once. So only commands from before the last change can be lost.
+        """
+        held = self._held_by_most(rest)
+        if held >= self._changed_by:
+            return True
+        electorates = self._ahead.electorates_since(held + 1) if self._ahead.version == self.version else []
+        return bool(electorates) and all(len({*one.voters} - rest) < one.majority for one in electorates)
+
+    def _held_by_most(self, voters: set[ReplicaId]) -> Index:
+        """Return the index up to which a majority of these voters has the agreed answers."""
+        known = {replica: peer.agreed for replica, peer in self._peers.items()} | {self._me: self.kept}
+        ends = sorted((known.get(voter, 0) for voter in voters), reverse=True)
+        return ends[Electorate(tuple(voters)).majority - 1] if ends else 0
