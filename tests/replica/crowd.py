@@ -241,8 +241,6 @@ class Copy:
         first = self.agreement.executed + 1
         last = min(first + count - 1, self.crowd.length)
         self.known = max(self.known, last)
-        if self.version == len(self.crowd.voters) - 1:
-            self.spare_voters()  # a tick, which tells of the last change
         for index in range(first, last + 1):
             digest = self.answers[index] = answer(index, self.mood)
             self.crowd.given[index][self.me].add(digest)

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
-from tests.replica.crowd import KIND, Crowd
+from tests.replica.crowd import Crowd
 
-from outlive import limits
 from outlive.replica.notes import Electorate
-from outlive.replica.peers import CODEC, Answers
 from outlive.types import ReplicaId
 
 ONE, TWO, THREE, FOUR = map(ReplicaId, (1, 2, 3, 4))
@@ -68,23 +65,18 @@ def test_a_leader_that_has_not_read_the_last_change_lets_go_only_of_who_is_surel
         assert leader.spare_voters() == []
 
 
-@pytest.mark.parametrize(
-    ("last_word", "agreed"),
-    [
-        pytest.param(Answers(2, b"", 1, 1, 0, KIND, version=1), 0, id="past the command"),
-        pytest.param(Answers(1, b"", 0, 1, 0, KIND, version=0), 0, id="from before the change"),
-        pytest.param(Answers(1, b"", 0, 1, 0, KIND, version=1), 1, id="no answer, after the change"),
-    ],
-)
-def test_newcomers_wait_for_earlier_voters_who_may_have_agreed(last_word: Answers, agreed: int) -> None:
+def test_newcomers_wait_for_the_answer_of_an_earlier_voter_though_it_is_heard() -> None:
+    """What 1 and 2 answer later may be agreed by a replica that has not read of the newcomers."""
     with Crowd(5) as crowd:
-        crowd.voters[0], crowd.away = (1, Electorate((ONE, TWO, THREE))), {ONE, TWO}
+        crowd.voters[0] = 1, Electorate((ONE, TWO, THREE))
         crowd.order(1)
         crowd.let_vote(1, 2, 3, 4, 5)
-        rest = [*crowd.copies.values()][2:]
+        one, _, *rest = crowd.copies.values()
+        crowd.pass_time()
         for copy in rest:
-            for sender in (ONE, TWO):
-                copy.hear(sender, CODEC.encode(last_word))
             copy.execute()
-        crowd.pass_time(limits.PEER_AWAY_SECONDS / 2)
-        assert [copy.agreement.agreed for copy in rest] == [agreed] * 3
+        crowd.pass_time()
+        assert not crowd.left
+        one.execute()
+        crowd.pass_time()
+        assert crowd.agrees

@@ -397,8 +397,7 @@ class Agreement:
         first = max(min(first, self.agreed + 1), self._ledger.first)
         digests = self._ledger.run(first, min(first + limits.ANSWERS_TOLD_MAX - 1, self._ledger.may_tell(self.agreed)))
         before = self._ledger.run(max(first - limits.ANSWERS_OVERLAP, self._ledger.first), first - 1)
-        oldest, version = self._ledger.first, self.voters.version
-        message = Answers(first, digests, self.agreed, oldest, self._now_ms(), self._ledger.kind, before, version)
+        message = Answers(first, digests, self.agreed, self._ledger.first, self._now_ms(), self._ledger.kind, before)
         self._channel.send(to, CODEC.encode(message))
         return first + len(digests) // DIGEST_BYTES - 1
 
@@ -453,8 +452,8 @@ class Agreement:
         for peer in self._peers.values():
             if peer.agreed >= first and (digests := peer.digests(first, min(peer.agreed, end - 1))):
                 return digests
-        if first > self._ahead.known or self._ahead.version < self.voters.version:
-            return b""  # a change of members may not be read yet
+        if first > self._ahead.known:
+            return b""  # a change of members before it may not be known yet
         return self._count(first, min(self._ahead.known, end - 1))
 
     def _count(self, first: Index, last: Index) -> bytes:

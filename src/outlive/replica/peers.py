@@ -39,8 +39,6 @@ class Answers(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """Tells which fields the digests leave out."""
     before: bytes = b""
     """A few digests before `first`, to show that both replicas have the same log."""
-    version: int = 0
-    """Of the last membership that the sender knows. It counts no more answers among earlier voters."""
 
 
 class AskAnswers(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -88,7 +86,6 @@ class Peer:
         self.has_other_log = False
         """What was agreed there answered other requests. That can't be unless more disks fail than may."""
         self.oldest = message.oldest
-        self.version = message.version
         self.time_ms = message.time_ms
         self.heard_at = heard_at
 

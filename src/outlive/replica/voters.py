@@ -26,12 +26,12 @@ class Voters:
 
     def __init__(self, me: ReplicaId, ahead: ReadLog, peers: Peers) -> None:
         self.kept: Index = 0
-        """This replica's ledger has the agreed answers up to here on file, as a peer's has those that it tells."""
-        self.version = 0
-        """Of the last membership that `spare` was given. The log may not be read so far yet."""
+        """The agreed answers up to here were given to this replica's ledger file, as a peer's are before it tells."""
         self._me = me
         self._ahead = ahead
         self._peers = peers
+        self._version = 0
+        """Of the last membership that `spare` was given. The log may not be read so far yet."""
         self._changed_by: Index = 0
         """All commands after this one were ordered under that membership."""
 
@@ -40,32 +40,23 @@ class Voters:
 
         Say that 1 and 2 answered X, and 3 answered Y. Then 1 told its client, died unheard, and was replaced by 4. If
         3 and 4 agreed on Y, the client's answer would change. Nobody can tell what 1 said, so an operator decides.
+        A voter that has told no answer is waited for, even if it is heard. Its message may be old or cut short, or it
+        may answer later, to a replica that still counts the earlier voters. Only a report of NEVER rules that out.
         `own` is this copy's answer, and `reported` has those in the log.
         """
         given = {replica: peer.once_given(index) for replica, peer in self._peers.items()} | {self._me: own}
-        unheard = {voter for voter in self._ahead.electorate.voters if self._may_yet_tell(voter, index)}
         for electorate in self._ahead.electorates_since(index):
             voters = [voter for voter in electorate.voters if reported.get(voter) != NEVER]
             told = {voter: given.get(voter) or reported.get(voter, b"") for voter in voters}
-            may_yet_tell = any(not told[voter] for voter in unheard & told.keys())
+            may_yet_tell = any(not told[voter] for voter in told.keys() & self._ahead.electorate.voters)
             if may_have_other_majority(told.values(), digest, electorate.majority, may_yet_tell=may_yet_tell):
                 return True
         return False
 
-    def _may_yet_tell(self, voter: ReplicaId, index: Index) -> bool:
-        """Say whether a voter may have agreed on a command among earlier voters, though it has told no answer.
-
-        It may if it is away, or its last word is from before the last change. One that is past the command tells
-        the answer only when it is asked.
-        """
-        if (peer := self._peers.get(voter)) is None:
-            return voter != self._me
-        return not self._peers.is_here(voter) or peer.version < self._ahead.version or peer.agreed >= index
-
     def spare(self, membership: Membership, last_index: Index) -> list[ReplicaId]:
         """Return the voters that may be removed now. Called at each tick; `last_index` is the end of the log."""
-        if membership.version != self.version:
-            self.version, self._changed_by = membership.version, last_index
+        if membership.version != self._version:
+            self._version, self._changed_by = membership.version, last_index
         return [voter for voter in membership.voters if self._is_enough({*membership.voters} - {voter})]
 
     def _is_enough(self, rest: set[ReplicaId]) -> bool:
@@ -76,7 +67,7 @@ class Voters:
         held = self._held_by_most(rest)
         if held >= self._changed_by:
             return True
-        electorates = self._ahead.electorates_since(held + 1) if self._ahead.version == self.version else []
+        electorates = self._ahead.electorates_since(held + 1) if self._ahead.version == self._version else []
         return bool(electorates) and all(len({*one.voters} - rest) < one.majority for one in electorates)
 
     def _held_by_most(self, voters: set[ReplicaId]) -> Index:
