@@ -131,10 +131,11 @@ class Members:
         return change
 
     def _conflict(self, refusal: str) -> Outcome:
-        hint = NO_LEADER_HINT if refusal == NO_LEADER else "look at GET /members; nothing was changed"
+        hint = NO_LEADER_HINT if refusal == NO_LEADER else _LOOK
         return problem(409, "change_refused", refusal, hint)
 
 
+_LOOK = "nothing was changed; look at `outlive members list`, or GET /members"
 _HOW = 'POST {"add": {"replica": 4, "address": "10.0.0.4:7100"}} or {"remove": {"replica": 2}}'
 _FROM_BROWSER = problem(403, "browser_refused", "Requests from web pages are refused", "use the command line or curl")
 _NOT_JSON = problem(415, "not_json", "A change of membership is sent as application/json", _HOW)
