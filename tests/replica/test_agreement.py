@@ -530,10 +530,7 @@ NETWORKS = st.builds(Network, st.sampled_from([0, 10, 50]), st.sampled_from([0, 
 
 
 def walk(crowd: Crowd, steps: list[tuple[str, int, int]], *, astray: bool) -> None:
-    """Let things happen to copies; `astray` says whether services may answer by chance.
-
-    If so, only a spare voter is removed: those who stay can't know of answers that only others gave.
-    """
+    """Let things happen to copies; `astray` says whether services may answer by chance."""
     for kind, who, how in steps:
         copy = [*crowd.copies.values()][who % len(crowd.copies)]
         if copy.troubles:
@@ -557,7 +554,7 @@ def walk(crowd: Crowd, steps: list[tuple[str, int, int]], *, astray: bool) -> No
             crowd.away = {copy.me} if how > 4 else set()
         elif kind == "change_voters":
             voters, leader = {*crowd.voters[-1][1].voters}, crowd.rng.choice([*crowd.copies.values()])
-            if not astray or copy.me not in voters or copy.me in leader.spare_voters():
+            if copy.me not in voters or copy.me in leader.spare_voters():
                 crowd.let_vote(*sorted(voters ^ {copy.me} or {copy.me}))
 
 

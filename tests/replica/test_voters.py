@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from tests.replica.crowd import Crowd
 
+from outlive.replica.answers import UNKNOWN
 from outlive.replica.notes import Electorate
 from outlive.types import ReplicaId
 
 ONE, TWO, THREE, FOUR = map(ReplicaId, (1, 2, 3, 4))
+OTHER = bytes([1]) * 16
 
 
 def agree_without(crowd: Crowd, *away: ReplicaId) -> None:
@@ -80,3 +82,52 @@ def test_newcomers_wait_for_the_answer_of_an_earlier_voter_though_it_is_heard() 
         one.execute()
         crowd.pass_time()
         assert crowd.agrees
+
+
+def test_old_votes_agree_on_nothing_once_most_voters_of_their_time_are_gone() -> None:
+    with Crowd(5) as crowd:
+        crowd.voters[0] = 1, Electorate((ONE, TWO, THREE))
+        crowd.order(1)
+        one, two, three, four, _ = crowd.copies.values()
+        for copy in (three, four):
+            copy.give(OTHER)
+        crowd.pass_time()
+        crowd.away = {THREE}
+        for copy in (one, two):
+            copy.execute()
+        crowd.pass_time()
+        assert crowd.left[1] != OTHER
+        crowd.let_vote(3, 4, 5)
+        crowd.pass_time()
+        assert three.agreement.agreed == 0
+        crowd.away = {ONE, TWO}
+        crowd.pass_time()
+        assert (three.agreement.agreed, len(three.troubles)) == (1, 1)
+
+
+def test_an_earlier_voter_who_has_forgotten_its_answer_is_waited_for() -> None:
+    """It may have gone with the answer of the one who was replaced."""
+    with Crowd(4) as crowd:
+        crowd.voters[0] = 1, Electorate((ONE, TWO, THREE))
+        crowd.order(1)
+        _, two, *rest = crowd.copies.values()
+        two.give(UNKNOWN)
+        crowd.pass_time()
+        crowd.away = {ONE, TWO}
+        crowd.let_vote(2, 3, 4)
+        for copy in rest:
+            copy.execute()
+        crowd.pass_time()
+        assert not crowd.left
+
+
+def test_a_rescued_replica_and_its_newcomers_answer_anew() -> None:
+    with Crowd(4) as crowd:
+        crowd.voters[0], crowd.away = (1, Electorate((ONE, TWO, THREE))), {TWO, THREE}
+        crowd.order(1)
+        crowd.let_vote(1)
+        crowd.let_vote(1, 4)
+        for me in (ONE, FOUR):
+            crowd.copies[me].execute()
+        crowd.pass_time()
+        assert len(crowd.left) == 1

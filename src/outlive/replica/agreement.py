@@ -8,6 +8,7 @@ leave this replica only when each command that they rest on is agreed, and this 
     or than before, or executed what is set aside
     answers differ, and no voter who is here can make   `on_split`: this copy reports its answer, and `rulings`
     a majority any more, or none has for seconds        decides. A late answer may still be agreed
+    earlier `voters` may have agreed otherwise          the same, after seconds
 
 A command that failed with a 5xx at most copies may succeed in a replay. Such a copy is wrong, but it first executes on
 to the end of what is agreed, without telling anybody. This *scan* finds more such commands for `omissions`, which saves
@@ -392,7 +393,7 @@ class Agreement:
 
     def _tell(self, to: tuple[ReplicaId, ...], first: Index) -> Index:
         """Tell digests from `first` on, as many as a message holds; return the last."""
-        self._ledger.keep(self.agreed)
+        self._ledger.mark(self.agreed)
         self.voters.kept = self.agreed
         first = max(min(first, self.agreed + 1), self._ledger.first)
         digests = self._ledger.run(first, min(first + limits.ANSWERS_TOLD_MAX - 1, self._ledger.may_tell(self.agreed)))

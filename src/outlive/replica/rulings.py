@@ -565,7 +565,7 @@ class Rulings:
 
 
 STAYS_AWAY = "this copy stays away until a peer has taken its next snapshot"
-OPERATOR_HINT = "too few copies can tell its answer, or theirs differ and one is away; see `outlive deadletter list`"
+OPERATOR_HINT = "a majority may have answered it, but too few copies can confirm that; see `outlive deadletter list`"
 
 
 def _may_be_answered(electorate: Electorate, reports: Collection[Report]) -> bool:

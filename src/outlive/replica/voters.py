@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from outlive.replica.answers import may_have_other_majority
+from outlive.replica.answers import UNKNOWN, may_have_other_majority
 from outlive.replica.notes import NEVER, Electorate, ReadLog
 from outlive.replica.peers import Peers
 from outlive.types import Index, Membership, ReplicaId
@@ -45,10 +45,14 @@ class Voters:
         `own` is this copy's answer, and `reported` has those in the log.
         """
         given = {replica: peer.once_given(index) for replica, peer in self._peers.items()} | {self._me: own}
-        for electorate in self._ahead.electorates_since(index):
+        electorates, present = self._ahead.electorates_since(index), {*self._ahead.electorate.voters}
+        if _are_most_gone(_since_sole_voter(electorates), present):
+            return True  # `spare` saw to it that a peer can tell the agreed answer; our votes may be older than that
+        no_answers = (b"",) if digest == UNKNOWN else (b"", UNKNOWN)  # who has forgotten may yet go with a peer's
+        for electorate in electorates:
             voters = [voter for voter in electorate.voters if reported.get(voter) != NEVER]
             told = {voter: given.get(voter) or reported.get(voter, b"") for voter in voters}
-            may_yet_tell = any(not told[voter] for voter in told.keys() & self._ahead.electorate.voters)
+            may_yet_tell = any(told[voter] in no_answers for voter in told.keys() & present)
             if may_have_other_majority(told.values(), digest, electorate.majority, may_yet_tell=may_yet_tell):
                 return True
         return False
@@ -68,10 +72,20 @@ class Voters:
         if held >= self._changed_by:
             return True
         electorates = self._ahead.electorates_since(held + 1) if self._ahead.version == self._version else []
-        return bool(electorates) and all(len({*one.voters} - rest) < one.majority for one in electorates)
+        return bool(electorates) and not _are_most_gone(electorates, rest)
 
     def _held_by_most(self, voters: set[ReplicaId]) -> Index:
         """Return the index up to which a majority of these voters has the agreed answers."""
         known = {replica: peer.agreed for replica, peer in self._peers.items()} | {self._me: self.kept}
         ends = sorted((known.get(voter, 0) for voter in voters), reverse=True)
         return ends[Electorate(tuple(voters)).majority - 1] if ends else 0
+
+
+def _are_most_gone(electorates: list[Electorate], left: set[ReplicaId]) -> bool:
+    """Say whether one of these had a majority of which nobody is `left`."""
+    return any(len({*one.voters} - left) >= one.majority for one in electorates)
+
+
+def _since_sole_voter(electorates: list[Electorate]) -> list[Electorate]:
+    """Leave out those before the last sole voter. It may have been rescued, and then it has to answer anew."""
+    return electorates[max((at for at, one in enumerate(electorates) if len(one.voters) == 1), default=0) :]
