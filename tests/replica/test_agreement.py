@@ -400,7 +400,8 @@ def test_a_failure_of_this_copy_alone_has_no_refusal_of_the_majority_left_out(cr
     assert (one.agreement.agreed, one.agreement.failure_if_left_out(1)) == (1, b"")
 
 
-def test_a_failure_does_not_count_before_the_disk_has_it(crowd: Crowd, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("digest", [SAID_503, answer(1)], ids=["failure", "success"])
+def test_no_answer_counts_before_it_is_written(crowd: Crowd, monkeypatch: pytest.MonkeyPatch, digest: bytes) -> None:
     def refuse(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
@@ -410,7 +411,8 @@ def test_a_failure_does_not_count_before_the_disk_has_it(crowd: Crowd, monkeypat
         for name in ("_append", "replace_file"):
             full.setattr(kept_ledger, name, refuse)
         for copy in copies:
-            copy.give(SAID_503)
+            copy.give(digest)
+        copies[0].hear(TWO, CODEC.encode(Answers(1, digest, 0, 1, 0, copies[0].kind)))  # before its first try to write
         crowd.pass_time()
         assert [copy.agreement.agreed for copy in copies] == [0, 0, 0]
     crowd.pass_time()

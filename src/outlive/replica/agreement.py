@@ -476,6 +476,9 @@ class Agreement:
             if self._time_dispute(first) >= limits.PEER_AWAY_SECONDS:
                 self.on_split(first)
             return b""
+        if digests and not self._ledger.urgent:
+            self._ledger.keep(self.agreed)  # our own vote may be in that majority, and must not be forgotten
+            return b"" if self._ledger.urgent else digests
         return digests
 
     def _may_contradict(self, index: Index, digest: bytes) -> bool:

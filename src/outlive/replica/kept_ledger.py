@@ -19,6 +19,7 @@ and is overwritten in place after each change.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import struct
 from collections import deque
@@ -137,7 +138,7 @@ class KeptLedger(Ledger):
         return weakened[0] if weakened else 0
 
     def may_tell(self, agreed: Index) -> Index:
-        """Return the last answer that peers may hear. While a 5xx is on its way to the disk, that is an agreed one."""
+        """Return the last answer that peers may hear. While the disk lacks something urgent, it is an agreed one."""
         return agreed if self.urgent else self.last
 
     def last_vote(self, agreed: Index) -> Index:
@@ -155,7 +156,7 @@ class KeptLedger(Ledger):
         self._anew = True
 
     def keep(self, agreed: Index) -> None:
-        """Have the file tell what is held here. If that fails, it is put aside until it can be written anew."""
+        """Have the file tell what is held here. If that fails, no new answer counts until it is written anew."""
         if self._changed is None and not self._anew and self._lengths.synced == self._lengths.synced_in_head:
             return
         anew = self._anew  # `sync` may set it meanwhile, in its thread, and an append must not clear that
@@ -167,7 +168,7 @@ class KeptLedger(Ledger):
         except OSError as error:
             if not self._failing:
                 log.error("answers can't be kept", file=str(self._path), why=error.strerror)
-            self._anew = self._failing = True
+            self._anew = self._failing = self.urgent = True
             self._put_aside()
         else:
             if anew:
@@ -184,10 +185,8 @@ class KeptLedger(Ledger):
             return  # it is aside already, or was never written
         except OSError as error:
             raise StorageBroken(f"{error.strerror} - {self._path}", "mend the disk, or replace this replica") from error
-        try:
+        with contextlib.suppress(OSError):  # no new answer is told until the file is written anew
             fsync_path(self._path.parent)  # or a power cut may bring it back, with a head that says it is whole
-        except OSError:
-            self.urgent = True  # so no new answer is told until the file can be written again
 
     def mark(self, agreed: Index) -> None:
         """As `keep`, but write `agreed` for its own sake. A rescue keeps only the digests up to there."""
