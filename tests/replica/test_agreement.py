@@ -556,6 +556,8 @@ def walk(crowd: Crowd, steps: list[tuple[str, int, int]], *, astray: bool) -> No
             crowd.away = {copy.me} if how > 4 else set()
         elif kind == "change_voters":
             voters, leader = {*crowd.voters[-1][1].voters}, crowd.rng.choice([*crowd.copies.values()])
+            if how > 8:
+                crowd.pass_time(limits.ANSWERS_SYNC_SECONDS)  # only answers on disk make a voter spare
             if copy.me not in voters or copy.me in leader.spare_voters():
                 crowd.let_vote(*sorted(voters ^ {copy.me} or {copy.me}))
 

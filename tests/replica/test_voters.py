@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tests.replica.crowd import Crowd
 
+from outlive import limits
 from outlive.replica.answers import UNKNOWN
 from outlive.replica.notes import Electorate
 from outlive.types import ReplicaId
@@ -22,15 +23,19 @@ def agree_without(crowd: Crowd, *away: ReplicaId) -> None:
     assert len(crowd.left) == 3
 
 
-def test_the_last_who_knows_an_answer_stays_until_the_others_have_heard_it() -> None:
+def test_the_last_who_knows_an_answer_stays_until_the_others_have_it_on_disk() -> None:
     with Crowd() as crowd:
         agree_without(crowd, THREE)
+        crowd.pass_time(limits.ANSWERS_SYNC_SECONDS - 0.4)
         leader = crowd.copies[ONE]
         assert leader.spare_voters() == [ONE, TWO, THREE]
         crowd.let_vote(1, 3)
         assert leader.spare_voters() == [THREE]
         crowd.away = {TWO}
-        crowd.pass_time()
+        crowd.pass_time(0.3)
+        assert crowd.agrees
+        assert leader.spare_voters() == [THREE], "a power cut would take what 3 has heard"
+        crowd.pass_time(2 * limits.ANSWERS_SYNC_SECONDS)
         assert leader.spare_voters() == [ONE, THREE]
 
 
@@ -41,7 +46,7 @@ def test_a_sole_voter_stays_until_its_successor_has_its_answers() -> None:
         crowd.let_vote(1, 2)
         assert [copy.spare_voters() for copy in crowd.copies.values()] == [[TWO], []]
         crowd.away = set()
-        crowd.pass_time()
+        crowd.pass_time(2 * limits.ANSWERS_SYNC_SECONDS)
         assert [copy.spare_voters() for copy in crowd.copies.values()] == [[ONE, TWO]] * 2
 
 

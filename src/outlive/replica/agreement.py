@@ -132,7 +132,7 @@ class Agreement:
         """From this index on the service's answers do not count, and it is to be rebuilt; 0 if they all count."""
         self._failed_once: set[Index] = set()
         self._peers = Peers(me, self._loop.time)
-        self.voters = Voters(me, ahead, self._peers)
+        self.voters = Voters(me, ahead, ledger, self._peers)
         self._told: Index = 0
         """The last digest that all peers were told."""
         self._disputed: Index = 0
@@ -393,12 +393,12 @@ class Agreement:
 
     def _tell(self, to: tuple[ReplicaId, ...], first: Index) -> Index:
         """Tell digests from `first` on, as many as a message holds; return the last."""
-        self._ledger.mark(self.agreed)
-        self.voters.kept = self.agreed
+        self._ledger.keep(self.agreed)
         first = max(min(first, self.agreed + 1), self._ledger.first)
         digests = self._ledger.run(first, min(first + limits.ANSWERS_TOLD_MAX - 1, self._ledger.may_tell(self.agreed)))
         before = self._ledger.run(max(first - limits.ANSWERS_OVERLAP, self._ledger.first), first - 1)
-        message = Answers(first, digests, self.agreed, self._ledger.first, self._now_ms(), self._ledger.kind, before)
+        oldest, on_disk = self._ledger.first, self._ledger.agreed_on_disk
+        message = Answers(first, digests, self.agreed, oldest, self._now_ms(), self._ledger.kind, before, on_disk)
         self._channel.send(to, CODEC.encode(message))
         return first + len(digests) // DIGEST_BYTES - 1
 
@@ -427,7 +427,7 @@ class Agreement:
         if not self._closed and self._loop.time() - self._synced_at >= limits.ANSWERS_SYNC_SECONDS:
             self._synced_at = self._loop.time()
             self._ledger.mark(self.agreed)
-            self._loop.run_in_executor(None, self._ledger.sync)
+            self._loop.run_in_executor(None, self._ledger.sync, self.agreed)
 
     # --- what is agreed ----------------------------------------------------------------------------------------------
 
@@ -461,7 +461,7 @@ class Agreement:
         """Return digests from `first` on that a majority has told."""
         electorate = self._ahead.electorate
         if voters_changed := len(self._ahead.electorates_since(first)) > 1:
-            last = first  # `_may_contradict` looks at one command at a time
+            last = first  # `may_contradict` looks at one command at a time
         if self._ledger.run(first, first) == UNKNOWN:
             self._join(first)
         told = {voter: self._told_by(voter, first, last) for voter in electorate.voters}
@@ -471,7 +471,7 @@ class Agreement:
         digests = told_by_majority(answers, electorate.majority) if len(answers) >= electorate.majority else b""
         if not digests and len(answers) > 1 and (alike := largest_side(answers)):
             self._report_if_split(first, told, missing=electorate.majority - alike)
-        if digests and voters_changed and self._may_contradict(first, digests):
+        if digests and voters_changed and self.voters.may_contradict(first, digests, self.reported(first)):
             # As a rule, a voter's answer is just on its way.
             if self._time_dispute(first) >= limits.PEER_AWAY_SECONDS:
                 self.on_split(first)
@@ -480,9 +480,6 @@ class Agreement:
             self._ledger.keep(self.agreed)  # our own vote may be in that majority, and must not be forgotten
             return b"" if self._ledger.urgent else digests
         return digests
-
-    def _may_contradict(self, index: Index, digest: bytes) -> bool:
-        return self.voters.may_contradict(index, digest, self._ledger.run(index, index), self.reported(index))
 
     def _join(self, index: Index) -> None:
         """Take a peer's answer for the one that this copy forgot. If it went with any, two could have a majority.

@@ -81,6 +81,8 @@ class KeptLedger(Ledger):
         super().__init__(1)
         self.agreed_at_start: Index = 0
         """All is agreed up to here, as far as the file tells."""
+        self.agreed_on_disk: Index = 0
+        """No power cut takes the agreed answers up to here."""
         self.forgotten_until: Index | None = 0 if first_life else None
         """This copy may have answered commands up to here and not know it; None while it is not known how far."""
         self._path = path
@@ -199,14 +201,16 @@ class KeptLedger(Ledger):
         self._changed, self.urgent = self._changed or self.last + 1, True
         self.keep(agreed)
 
-    def sync(self) -> None:
-        """Have the disk take what was written; blocks."""
+    def sync(self, marked: Index = 0) -> None:
+        """Have the disk take what was written; blocks. `marked` is what `mark` was given before."""
         if self._lengths.synced < self._lengths.written and not self._anew:
             try:
                 self._sync()
             except OSError as error:
                 self._anew = True  # the kernel may have dropped what it could not write
                 log.warning("answers may be forgotten in a power cut", file=str(self._path), why=error.strerror)
+        if not self._anew:
+            self.agreed_on_disk = max(self.agreed_on_disk, marked)
 
     def settle(self, agreed: Index) -> None:
         """Have all reach the disk; it is the last that is written."""

@@ -39,6 +39,8 @@ class Answers(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """Tells which fields the digests leave out."""
     before: bytes = b""
     """A few digests before `first`, to show that both replicas have the same log."""
+    agreed_on_disk: Index = 0
+    """No power cut takes the sender's agreed answers up to here."""
 
 
 class AskAnswers(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -83,6 +85,7 @@ class Peer:
         self._old = Ledger(self.told.last + 1, message.digests[end:])
         """What it had answered before the ignored fields were changed, and has yet to answer anew. It is no vote."""
         self.agreed = message.agreed
+        self.agreed_on_disk = message.agreed_on_disk
         self.has_other_log = False
         """What was agreed there answered other requests. That can't be unless more disks fail than may."""
         self.oldest = message.oldest

@@ -4,11 +4,11 @@ Answers are counted among the present voters, and majorities two changes apart n
 from that, since each change is chosen after all that came before it. Answers are agreed later, beside the log, so they
 need two rules of their own:
 
-    `may_contradict`   no answer is agreed while one who still votes may know of another that earlier voters agreed on
+    `may_contradict`   no answer is agreed while earlier voters may have agreed on another
     `spare`            no voter is removed if that could leave nobody who knows
 
-Say that 1 and 2 have agreed on an answer while 3 was away. Either may go, but the other has to stay until 3 has heard
-it. Else 3 would execute the command, and agree with itself on whatever it answers.
+Say that 1 and 2 have agreed on an answer while 3 was away. Either may go, but the other has to stay until 3 has it on
+disk. Else 3 would execute the command, and agree with itself on whatever it answers.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from outlive.replica.answers import UNKNOWN, may_have_other_majority
+from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.notes import NEVER, Electorate, ReadLog
 from outlive.replica.peers import Peers
 from outlive.types import Index, Membership, ReplicaId
@@ -24,30 +25,34 @@ from outlive.types import Index, Membership, ReplicaId
 class Voters:
     """What replica `me` can tell of the present voters and earlier ones, from the log and from what `peers` told."""
 
-    def __init__(self, me: ReplicaId, ahead: ReadLog, peers: Peers) -> None:
-        self.kept: Index = 0
-        """The agreed answers up to here were given to this replica's ledger file, as a peer's are before it tells."""
+    def __init__(self, me: ReplicaId, ahead: ReadLog, ledger: KeptLedger, peers: Peers) -> None:
         self._me = me
         self._ahead = ahead
+        self._ledger = ledger
         self._peers = peers
         self._version = 0
         """Of the last membership that `spare` was given. The log may not be read so far yet."""
         self._changed_by: Index = 0
         """All commands after this one were ordered under that membership."""
 
-    def may_contradict(self, index: Index, digest: bytes, own: bytes, reported: Mapping[ReplicaId, bytes]) -> bool:
-        """Say whether earlier voters may have agreed on another answer than `digest`: one has told it, or may yet.
+    def may_contradict(self, index: Index, digest: bytes, reported: Mapping[ReplicaId, bytes]) -> bool:
+        """Say whether earlier voters may have agreed on another answer than `digest`. The log has those `reported`.
+
+        of the voters of some time since the command       so
+        most are gone                                      `spare` saw to it that a peer has the agreed answer. The
+                                                           votes at hand may be older than that, and don't count
+        one has told another answer                        it may have had a majority, with those who told none
+        one still votes, and has told no answer            the same. Its message may be old or cut short, or it may
+                                                           answer later, to a replica that counts the earlier voters
 
         Say that 1 and 2 answered X, and 3 answered Y. Then 1 told its client, died unheard, and was replaced by 4. If
         3 and 4 agreed on Y, the client's answer would change. Nobody can tell what 1 said, so an operator decides.
-        A voter that has told no answer is waited for, even if it is heard. Its message may be old or cut short, or it
-        may answer later, to a replica that still counts the earlier voters. Only a report of NEVER rules that out.
-        `own` is this copy's answer, and `reported` has those in the log.
         """
-        given = {replica: peer.once_given(index) for replica, peer in self._peers.items()} | {self._me: own}
         electorates, present = self._ahead.electorates_since(index), {*self._ahead.electorate.voters}
         if _are_most_gone(_since_sole_voter(electorates), present):
-            return True  # `spare` saw to it that a peer can tell the agreed answer; our votes may be older than that
+            return True
+        given = {replica: peer.once_given(index) for replica, peer in self._peers.items()}
+        given[self._me] = self._ledger.run(index, index)
         no_answers = (b"",) if digest == UNKNOWN else (b"", UNKNOWN)  # who has forgotten may yet go with a peer's
         for electorate in electorates:
             voters = [voter for voter in electorate.voters if reported.get(voter) != NEVER]
@@ -75,8 +80,9 @@ class Voters:
         return bool(electorates) and not _are_most_gone(electorates, rest)
 
     def _held_by_most(self, voters: set[ReplicaId]) -> Index:
-        """Return the index up to which a majority of these voters has the agreed answers."""
-        known = {replica: peer.agreed for replica, peer in self._peers.items()} | {self._me: self.kept}
+        """Return the index up to which a majority of these voters has the agreed answers on disk."""
+        known = {replica: peer.agreed_on_disk for replica, peer in self._peers.items()}
+        known[self._me] = self._ledger.agreed_on_disk
         ends = sorted((known.get(voter, 0) for voter in voters), reverse=True)
         return ends[Electorate(tuple(voters)).majority - 1] if ends else 0
 
