@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import errno
+
+import pytest
 from tests.replica.crowd import Crowd
 
 from outlive import limits
@@ -136,3 +139,24 @@ def test_a_rescued_replica_and_its_newcomers_answer_anew() -> None:
             crowd.copies[me].execute()
         crowd.pass_time()
         assert len(crowd.left) == 1
+
+
+def test_an_earlier_voter_whose_answer_is_not_written_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a restart it could give another, and agree on that with a replica that still counts the earlier voters."""
+
+    def refuse(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with Crowd(4) as crowd:
+        crowd.voters[0], crowd.away = (1, Electorate((ONE, TWO, THREE))), {ONE}
+        crowd.order(1)
+        crowd.let_vote(2, 3, 4)
+        _, two, *rest = crowd.copies.values()
+        for copy in rest:
+            copy.execute()
+        crowd.pass_time()
+        for name in ("_extend", "_replace"):
+            monkeypatch.setattr(two.agreement._ledger, name, refuse)
+        two.execute()
+        crowd.pass_time()
+        assert not crowd.left

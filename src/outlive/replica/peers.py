@@ -102,7 +102,7 @@ class Peer:
 
     def ignore_after(self, index: Index) -> None:
         """Take it to know nothing after `index`: it is neither asked for that, nor believed that it is gone."""
-        self.agreed = min(self.agreed, index)
+        self.agreed, self.agreed_on_disk = min(self.agreed, index), min(self.agreed_on_disk, index)
         self.told = Ledger(self.agreed + 1)
 
     def hold_to(self, agreed: Ledger, last: Index, *, retries: bool = False) -> None:

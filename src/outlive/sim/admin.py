@@ -69,11 +69,14 @@ class Admin:
 
         It does not if no other disk tells of the last change yet. Then those who are left can only ask the members from
         before it, and the one that was just removed because it was lost is missing there as well.
+        Nor does it if most voters of an earlier membership would be gone, and the rest lack their answers.
         """
         membership = self._judge.membership
         left = [voter for voter in membership.voters if voter != replica and self._machines[voter].intact]
         known = any(self._machines[voter].membership == membership for voter in left)
-        return self.idle() and known and is_quorum(left, membership.voters)
+        is_needed = membership.version > 0 and replica in membership.voters
+        is_needed = is_needed and not any(self._machines[voter].can_spare(replica) for voter in left)
+        return self.idle() and known and is_quorum(left, membership.voters) and not is_needed
 
     # --- tasks -------------------------------------------------------------------------------------------------------
 

@@ -170,6 +170,13 @@ class Machine:
         """Say whether the replica believes that it leads."""
         return self.sidecar is not None and self.sidecar.core.leads
 
+    def can_spare(self, voter: ReplicaId) -> bool:
+        """Say whether the replica knows that no agreed answer depends on that voter."""
+        if self.sidecar is None or not self.sidecar.serves:
+            return False
+        spare = self.sidecar.ordering.spare_voters()
+        return spare is None or voter in spare
+
     def reach(self, happening: Callable[[Sidecar], None]) -> bool:
         """Let something happen to the replica, now or when it goes on. Returns False if nobody listens."""
         sidecar = self.sidecar
