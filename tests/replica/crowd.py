@@ -247,15 +247,11 @@ class Copy:
             self.loop.happen(partial(self.agreement.record, index, digest, more=index < last))
             self.release()
 
-    def is_held_to(self, index: Index) -> bool:
-        """Say whether its answer counts. No client waits for one to a command that all peers' snapshots stand for."""
-        return index >= self.agreement._ledger.first
-
     def release(self) -> None:
         """Let leave what may."""
         while self.released < self.agreement.confirmed:
             self.released += 1
-            if self.answers[self.released] != UNKNOWN and self.is_held_to(self.released):
+            if self.answers[self.released] != UNKNOWN:
                 self.crowd.leaves(self.released, self.answers[self.released])
 
 

@@ -590,7 +590,6 @@ def test_no_answer_that_left_changes_though_services_go_astray(
         crowd.pass_time(5)
         for copy, mood in zip(crowd.copies.values(), moods, strict=True):
             wrong = [index for index, digest in copy.answers.items() if crowd.left.get(index, digest) != digest]
-            wrong = [*filter(copy.is_held_to, wrong)]
             assert copy.troubles or not wrong, f"copy {copy.me} goes on with wrong answers to {wrong}, in mood {mood}"
         if set(moods) == {RIGHT} and not any(copy.splits or copy.troubles for copy in crowd.copies.values()):
             assert len(crowd.left) == crowd.length

@@ -20,15 +20,20 @@ async def answer_before_reset(sent: bytes, body_bytes: int = 1 << 20) -> Answer:
     """The loop does not turn between the reset and the write, so it is the write that meets it."""
     answered: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        new = functools.partial(Connection, HttpLimits(), 1, lambda: False, lets_finish=True)
-        connection = await connect(listener.getsockname(), new)
-        assert isinstance(connection, Connection)
+        connection = await connection_to(listener, depth=1)
         with listener.accept()[0] as served:
             served.sendall(sent)
             served.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     connection.call(post(b"x" * body_bytes), b"POST", answered.set_result)
     async with asyncio.timeout(20):
         return await answered
+
+
+async def connection_to(listener: socket.socket, *, depth: int) -> Connection:
+    new = functools.partial(Connection, HttpLimits(), depth, lambda: False, lets_finish=True)
+    connection = await connect(listener.getsockname(), new)
+    assert isinstance(connection, Connection)
+    return connection
 
 
 @pytest.mark.parametrize("fields", [b"", b"Server: SimpleHTTP/0.6 Python/3.11.2\r\n"])
@@ -66,9 +71,7 @@ async def test_what_follows_a_last_answer_is_not_the_next_one(head: bytes) -> No
     """It may be a body that the first client has chosen."""
     answers: list[Answer] = []
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        new = functools.partial(Connection, HttpLimits(), 2, lambda: False, lets_finish=True)
-        connection = await connect(listener.getsockname(), new)
-        assert isinstance(connection, Connection)
+        connection = await connection_to(listener, depth=2)
         with listener.accept()[0] as served:
             for _ in range(2):
                 connection.call(post(b""), b"POST", answers.append)
@@ -90,9 +93,7 @@ async def test_a_handler_that_sends_more_after_a_last_answer_is_not_cut_off(head
     """Its next write would raise, at some copies and not at others, and what it stores after that would be missing."""
     answers: list[Answer] = []
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        new = functools.partial(Connection, HttpLimits(), 1, lambda: False, lets_finish=True)
-        connection = await connect(listener.getsockname(), new)
-        assert isinstance(connection, Connection)
+        connection = await connection_to(listener, depth=1)
         with listener.accept()[0] as served:
             connection.call(post(b""), b"POST", answers.append)
             for piece in (head + b"\r\n\r\n", b"o", b"k", b"\n"):
@@ -106,9 +107,7 @@ async def test_an_answer_that_comes_before_the_call_is_its_answer() -> None:
     """A server may shed load as it accepts, and uvloop may read that before the call is made."""
     answers: list[Answer] = []
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        new = functools.partial(Connection, HttpLimits(), 1, lambda: False, lets_finish=True)
-        connection = await connect(listener.getsockname(), new)
-        assert isinstance(connection, Connection)
+        connection = await connection_to(listener, depth=1)
         with listener.accept()[0] as served:
             served.sendall(http(b"busy", 503, b"Connection: close\r\n"))
         await until(lambda: connection._early or not connection.open)
