@@ -139,6 +139,7 @@ class Copy:
         self.transfer = Transfer(
             Channel(mesh, self.me), self.store, self.ordering, lambda: self.applier.applied, random.Random(number)
         )
+        self.transfer.answers_gap_end = self.majority.agreement.gap_end
         mesh.ends[self.me] = self.transfer
         self.restorer = restorer = Restorer(self.store, self.driver, self.ordering, self.transfer.obtain)
         self.recovery = Recovery(mode, self.process, self.ordering, self.applier, self.lane, self.pool, restorer)

@@ -102,6 +102,12 @@ class Crowd:
             copy.execute()
         self.pass_time()
 
+    def close_gaps(self) -> None:
+        """Give a snapshot to each copy that lacks answers which no peer can tell."""
+        for copy in self.copies.values():
+            if gap_end := copy.agreement.gap_end():
+                copy.rebuild(gap_end)
+
     def calm_down(self, away: set[ReplicaId]) -> bool:
         """Have all troubles end but for those who are `away`; say whether the others agree on all of the log."""
         self.network, self.away = Network(), away
@@ -110,6 +116,7 @@ class Crowd:
             for copy in here:
                 if copy.troubles:
                     copy.rebuild(0)
+            self.close_gaps()
             self.execute()
             if all(copy.agreement.confirmed == self.length for copy in here):
                 return True

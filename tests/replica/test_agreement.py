@@ -327,7 +327,7 @@ def test_who_was_away_for_long_asks_for_what_it_missed(crowd: Crowd, monkeypatch
     assert one.troubles == [WrongAnswer(1, answer(1, 1), answer(1))]
 
 
-def test_what_nobody_can_tell_any_more_is_taken_as_it_is(crowd: Crowd, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nothing_leaves_unchecked_if_nobody_can_tell_the_answers(crowd: Crowd, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "ANSWERS_KEPT", 100)
     monkeypatch.setattr(limits, "ANSWERS_REPEATED_MAX", 10)
     one, two, three_ = three(crowd, 400)
@@ -342,15 +342,11 @@ def test_what_nobody_can_tell_any_more_is_taken_as_it_is(crowd: Crowd, monkeypat
     crowd.away = set()
     one.execute(20)
     crowd.pass_time(2)
-    oldest = three_.agreement._ledger.first
-    assert oldest == 301
-    assert one.agreement.agreed == 400
-    assert one.agreement._ledger.first == oldest, "one peer knew more than the other"
-    assert one.troubles == [WrongAnswer(1, answer(1), UNKNOWN)], "its answers can't be compared any more"
-    assert one.agreement.confirmed == 0
-    one.rebuild()
-    one.execute()
-    assert one.agreement.confirmed == 400
+    assert one.agreement.gap_end() == 300, "one peer knows more than the other"
+    assert (one.agreement.agreed, one.agreement.confirmed) == (0, 0)
+    one.rebuild(300)
+    crowd.execute()
+    assert (one.agreement.gap_end(), one.agreement.confirmed) == (0, 400)
 
 
 def test_those_who_know_as_little_can_not_help(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -368,7 +364,7 @@ def test_those_who_know_as_little_can_not_help(monkeypatch: pytest.MonkeyPatch) 
         crowd.pass_time()
         crowd.away = set()
         crowd.pass_time(5)
-        assert crowd.agrees
+        assert [copy.agreement.gap_end() for copy in crowd.copies.values()] == [300, 300, 0, 0, 0]
 
 
 def give_two_logs(crowd: Crowd) -> None:
@@ -588,6 +584,8 @@ def test_no_answer_that_left_changes_though_services_go_astray(
         crowd.network, crowd.away = Network(), set()
         crowd.execute()
         crowd.pass_time(5)
+        crowd.close_gaps()
+        crowd.execute()
         for copy, mood in zip(crowd.copies.values(), moods, strict=True):
             wrong = [index for index, digest in copy.answers.items() if crowd.left.get(index, digest) != digest]
             assert copy.troubles or not wrong, f"copy {copy.me} goes on with wrong answers to {wrong}, in mood {mood}"

@@ -106,9 +106,8 @@ async def test_a_contract_service_that_holds_what_a_peers_snapshot_lacks_gets_it
     if at_peers == "forgotten":  # the peers began with that snapshot themselves, and are heard first
         agreement = copy.majority.agreement
         for peer in map(ReplicaId, (2, 3)):
-            agreement._asked_at -= 1  # else it has only just asked
             agreement.on_message(peer, CODEC.encode(Answers(3, b"", 2, 3, 0, agreement.kind)))
-        assert agreement.agreed == 2
+        assert agreement.gap_end() == 2
     copy.run()
     await copy.ready(3)
     assert keeper.kept == [b"1", b"3"]

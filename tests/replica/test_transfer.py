@@ -14,6 +14,7 @@ from tests.replica.parts import batch_of, command, until
 from tests.storage.made import CLUSTER, facts, made
 
 from outlive import limits
+from outlive.replica import peers
 from outlive.replica.notes import SetAside, note_command
 from outlive.replica.transfer import beats_replay
 from outlive.replica.transfer_messages import (
@@ -182,6 +183,23 @@ async def test_a_copy_without_a_log_or_a_sound_snapshot_waits_for_a_peers(cluste
     await late.ready(60)
     assert late.keeper.kept == bodies(1, 60)
     assert late.applied == []
+
+
+async def test_a_copy_whose_answers_no_peer_can_check_serves_only_from_a_snapshot(cluster: Cluster) -> None:
+    """It has the whole log, but the peers have joined at command 50. Its service gets the first command wrong."""
+    await cluster.trimmed(1)
+    late = cluster.start(3, run=False)
+    agreement = late.majority.agreement
+    newcomer = peers.CODEC.encode(peers.Answers(51, b"", 50, 51, 0, agreement.kind))
+    echo, agreement._channel.send = agreement._channel.send, lambda to, _: echo(to, newcomer)  # type: ignore[assignment, method-assign]
+    cluster.mesh.bend = lambda sender, receiver, payload: None
+    late.run()
+    await until(lambda: late.applier.applied == 60)
+    late.keeper.kept[0] = b"wrong"
+    assert (agreement.gap_end(), agreement.confirmed, late.recovery.ready) == (50, 0, False)
+    cluster.mesh.bend = lambda sender, receiver, payload: payload
+    await late.ready(60)
+    assert late.keeper.kept == bodies(1, 60)
 
 
 async def test_a_copy_far_behind_fetches_a_snapshot_though_it_has_the_log(

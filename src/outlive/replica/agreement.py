@@ -331,6 +331,13 @@ class Agreement:
         """Say whether answers up to `index` are missing that peers may still tell. A `restart` there drops all."""
         return self.agreed < index and self._peers.may_tell(self.agreed + 1, voters)
 
+    def gap_end(self) -> Index:
+        """Return the last command whose agreed answer is missing here, and that no peer can tell; 0 if there is none.
+
+        Those who are up have joined from a later snapshot, so this copy needs that too. Its own answers prove nothing.
+        """
+        return self._peers.gap_end(self.agreed + 1, self._channel.peers())
+
     def peers_answers(self, index: Index) -> list[bytes]:
         """Return what peers have told of a command that is not agreed, if they know their answer."""
         told = (peer.digests(index, index) for peer in self._peers.values())
@@ -361,8 +368,9 @@ class Agreement:
         before = self.agreed
         self._step()
         has_just_asked = self._loop.time() - self._asked_at < limits.SWEEP_SECONDS
-        if self.agreed < peer.agreed and (self.agreed > before or not has_just_asked):
-            self._ask(sender)
+        if peer.can_tell(self.agreed + 1) and (self.agreed > before or not has_just_asked):
+            self._asked_at = self._loop.time()
+            self._channel.send((sender,), CODEC.encode(AskAnswers(self.agreed + 1)))
 
     def _ignore(self, peer: Peer) -> None:
         """Go on without a peer that has another log. Raises LogsDiffer if no majority may have the same as we."""
@@ -375,21 +383,6 @@ class Agreement:
             if len(others & {*electorate.voters}) >= electorate.majority:  # else one who is away may have ours
                 raise outvoted(self._ledger.outvoted, what)
             raise LogsDiffer(what)
-
-    def _ask(self, peer: ReplicaId) -> None:
-        """Ask one who knows more for what follows here. What no peer can tell any more is taken as it is."""
-        first = self.agreed + 1
-        oldest = self._peers.oldest_known((peer, *self._channel.peers()), first)
-        if oldest <= first:
-            self._asked_at = self._loop.time()
-            self._channel.send((peer,), CODEC.encode(AskAnswers(first)))
-            return
-        ours = self._ledger.get(first)
-        self._skip(oldest - 1)
-        if self.executed >= first:
-            self._found_wrong(WrongAnswer(first, ours, UNKNOWN))
-        else:
-            self.on_failed_elsewhere(first)  # a `contract` service that is just starting may hold it all the same
 
     def _tell(self, to: tuple[ReplicaId, ...], first: Index) -> Index:
         """Tell digests from `first` on, as many as a message holds; return the last."""
@@ -444,7 +437,7 @@ class Agreement:
     def _next_agreed(self) -> bytes:
         """Return agreed digests that follow what is agreed so far: by the log, by a peer's word, or by a count.
 
-        `_skip` is the only other way for `agreed` to grow: at a snapshot, and where no peer can tell any more.
+        `_skip`, at a start from a snapshot, is the only other way for `agreed` to grow.
         """
         first = self.agreed + 1
         end = self.next_set_aside(first)

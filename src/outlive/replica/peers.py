@@ -96,6 +96,10 @@ class Peer:
         """Return what it told from `first` on; nothing if that begins later."""
         return self.told.run(first, last) if self.told.first <= first else b""
 
+    def can_tell(self, index: Index) -> bool:
+        """Say whether it has the agreed answer to a command."""
+        return self.oldest <= index <= self.agreed
+
     def once_given(self, index: Index) -> bytes:
         """Return its answer to a command, whether that is a vote or not; nothing if it has told none."""
         return self._old.run(index, index) if self._old.first <= index else self.digests(index, index)
@@ -146,7 +150,7 @@ class Peers(dict[ReplicaId, Peer]):
     def may_tell(self, index: Index, voters: int) -> bool:
         """Say whether one can tell the agreed answer at `index`, or too few of so many voters are heard to know."""
         here = self.here()
-        return any(peer.oldest <= index <= peer.agreed for peer in here) or len(here) < voters // 2
+        return any(peer.can_tell(index) for peer in here) or len(here) < voters // 2
 
     def median_ms(self, own_ms: int) -> int:
         """Return the median of this replica's wall clock and of those that were heard lately.
@@ -157,10 +161,12 @@ class Peers(dict[ReplicaId, Peer]):
         now = self._clock()
         return median_low([own_ms, *(peer.time_ms + round(1000 * (now - peer.heard_at)) for peer in self.here())])
 
-    def oldest_known(self, replicas: tuple[ReplicaId, ...], index: Index) -> Index:
-        """Return the first index that one of these can tell, of those who have `index`; 0 if one was not heard."""
-        heard = (self.get(replica) for replica in replicas)
-        return min(0 if peer is None else peer.oldest for peer in heard if peer is None or peer.agreed >= index)
+    def gap_end(self, index: Index, connected: tuple[ReplicaId, ...]) -> Index:
+        """Return how far from `index` on no peer has the answers that they agreed on; 0 if one has, or may have."""
+        if any(replica not in self and self.is_here(replica) for replica in connected):
+            return 0
+        oldest = min((peer.oldest for peer in self.here() if peer.agreed >= index), default=index)
+        return oldest - 1 if oldest > index else 0
 
 
 def has_other_log(message: Answers, ours: Ledger, agreed: Index, known: Peer | None) -> bool:

@@ -358,8 +358,8 @@ class Recovery:
         return await reached
 
     def _is_stalled(self) -> bool:
-        """Say whether it is silent, or busy with a command for longer than is usual, while a peer has answered that."""
-        if self.failures.is_silent:
+        """Say whether it is silent, can't be checked, or is long busy with a command that a peer has answered."""
+        if self.failures.is_silent or self._majority.agreement.gap_end():
             return True
         index, since = self._applier.current_index, self._lane.waiting_seconds
         return since > limits.STALL_SECONDS_MAX and self._majority.agreement.is_peer_past(index)

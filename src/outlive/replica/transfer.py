@@ -9,7 +9,7 @@ would be wrong. Such a one is taken only if nothing else reaches far enough. A d
 never enters the store, so this copy can't start from it.
 
     it is fetched if      that is                                          which of a peer's snapshots
-    `_is_needed`          the copy can't start without it                  the trusted one, or else the newest
+    `_is_needed`          the copy can't start or be checked without it    the trusted one, or else the newest
     `_closes_gap`         a peer's log starts after the end of ours        the same; the newest only if `_is_stuck`
     `_saves_time`         it brings the copy back sooner than a replay     the trusted one, up to the proven slot
     `_allows_trimming`    the log may be cut there                         the proven one
@@ -105,6 +105,8 @@ class Transfer:
         """Whether this copy executes the log on purpose. Then it takes no shortcut, and peers don't trim."""
         self.is_in_grace: Callable[[], bool] = lambda: False
         """Whether the version is new (see `grace`). Then it takes no shortcut either, for that may cut its log."""
+        self.answers_gap_end: Callable[[], Index] = lambda: 0
+        """See `Agreement.gap_end`."""
         self.samples: Samples | None = None
         self.misread: KeptMisread | None = None
         self.version = ""
@@ -273,15 +275,21 @@ class Transfer:
 
     def _look(self) -> None:
         """See whether a snapshot that is here leads further, or one that is not should be fetched."""
-        held = self.store.held
-        beyond = held and held[0].slot > self._ordering.status().point
-        if held and (beyond or self._beats_replay(held[0].index, held[0].size, self._applied())):
+        if (held := self.store.held) and self._leads_further(held[0]):
             self.on_overtaken()
         self._news.set()
+
+    def _leads_further(self, snapshot: Snapshot) -> bool:
+        is_beyond = snapshot.slot > self._ordering.status().point or 0 < self.answers_gap_end() <= snapshot.index
+        return is_beyond or self._beats_replay(snapshot.index, snapshot.size, self._applied())
 
     def _newest_slot(self) -> Slot:
         held = self.store.held
         return held[0].slot if held else 0
+
+    def _newest_index(self) -> Index:
+        held = self.store.held
+        return held[0].index if held else 0
 
     def _reached(self) -> Slot:
         return max(self._newest_slot(), self._ordering.status().point)
@@ -397,7 +405,8 @@ class Transfer:
         return not (self.store.is_banned(offer.index) or offer.snapshot in self.store.doubted)
 
     def _is_needed(self, offer: Offer) -> bool:
-        return self._newest_slot() < self._needed <= offer.slot
+        spans_answers_gap = self._newest_index() < self.answers_gap_end() <= offer.index
+        return spans_answers_gap or self._newest_slot() < self._needed <= offer.slot
 
     def _closes_gap(self, offer: Offer) -> bool:
         """Say whether it brings this replica to its peer's log. That need not be the peer who has refused it."""
@@ -418,8 +427,7 @@ class Transfer:
         return here < offer.slot <= self._ordering.status().point and self._ordering.writable
 
     def _saves_time(self, offer: Offer) -> bool:
-        held = self.store.held
-        reached = max(held[0].index if held else 0, self._applied())
+        reached = max(self._newest_index(), self._applied())
         return offer.slot > self._newest_slot() and self._beats_replay(offer.index, offer.size, reached)
 
     def _beats_replay(self, index: Index, size: int, applied: Index) -> bool:

@@ -39,8 +39,8 @@ class Voters:
         """Say whether earlier voters may have agreed on another answer than `digest`. The log has those `reported`.
 
         of the voters of some time since the command       so
-        most are gone                                      `spare` saw to it that a peer has the agreed answer. The
-                                                           votes at hand may be older than that, and don't count
+        most are gone                                      `spare` saw to it that a peer has the agreed answer, or a
+                                                           later snapshot. The votes at hand may be older: none counts
         one has told another answer                        it may have had a majority, with those who told none
         one still votes, and has told no answer            the same. Its message may be old or cut short, or it may
                                                            answer later, to a replica that counts the earlier voters

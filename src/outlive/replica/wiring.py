@@ -32,7 +32,7 @@ Nobody tells AnswerDesk that the service is gone. It sees that `Applier.stretch`
 
 Questions are set the same way. Rulings asks Reads whether the service `is_reading`, before it lets a suspect in.
 The ordering asks Recovery whether the copy `keeps_up`, before it lets a newcomer vote.
-It asks Agreement for the `spare_voters`, and removes no other.
+It asks Agreement for the `spare_voters`, and removes no other. Transfer asks it for the `gap_end`.
 Questions about real directories and processes are set by `ops/compose.py`: `Starter.can_be_emptied`, the driver's
 `is_port_shared`, and `has_new_worker` and `uses_state_dir` of Checkpoints.
 Applier sets two itself. The lane asks Agreement whether to be `patient` with a command.
@@ -78,6 +78,11 @@ from outlive.transport import Channel, Transport
 from outlive.types import Index, ReplicaId
 
 log = structlog.get_logger(room="replica")
+
+ANSWERS_GAP = (
+    "no peer has the answers up to command %d any more, so it waits for a snapshot"
+    " - if none comes, start the other replicas, or replace this one"
+)
 
 
 class Saving(NamedTuple):
@@ -172,6 +177,7 @@ class Copy:
         majority.on_drop_unproven = functools.partial(self._drop_unproven, store)
         channel = MeshChannel(mesh, Channel.STATE)
         self.transfer = transfer = Transfer(channel, store, ordering, lambda: applier.applied, world.rng)
+        transfer.answers_gap_end = majority.agreement.gap_end
         mesh.subscribe(Channel.STATE, transfer.on_message)
         self.checkpoints = Checkpoints(applier, store, driver, options.cluster, schedule)
         self.checkpoints.is_dying = self.service.is_dying
@@ -213,6 +219,8 @@ class Copy:
     @property
     def why_not_up(self) -> str:
         """What keeps the service from coming up; nothing if it is up, or just starting."""
+        if self.applier.running and (gap_end := self.majority.agreement.gap_end()):
+            return ANSWERS_GAP % gap_end
         why_waiting = self._restorer.why_waiting if self._restorer else ""
         return why_waiting or self.service.why_not_up or self.recovery.starter.why_not_empty
 

@@ -10,7 +10,6 @@ sidecar.
     it differs again on the files that it has kept                  `Recovery._empty_if_damaged`
     it gives no answer where a peer did                             `Failures._distrust_index`
     it gets, or may have got, a command that has failed at peers    `Majority._on_failed_elsewhere`
-    it may have got one whose answer no peer can tell any more      the same, by `Agreement._ask`
     a failure of its own can't reach the disk                       `Majority._prepare_for_crash`
     such a failure is dropped by a rescue                           `forget_lost_answers`
     other `ignored_fields` leave a success of its own uncompared    `Starter._mark_if_weakened`
