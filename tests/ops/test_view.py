@@ -166,6 +166,12 @@ def test_why_a_service_does_not_come_up_is_said() -> None:
     ]
 
 
+def test_a_replica_that_cannot_record_its_answers_is_named() -> None:
+    assert view.troubles([READY | {"why_not_recorded": "No space left on device"}]) == [
+        "r1 can't record its answers, so they don't count: No space left on device - see to its disk"
+    ]
+
+
 def test_a_message_does_nothing_to_the_terminal() -> None:
     text = view.message("HTTP/1.1 200\r\n", "A: \x1b[2J\r\n", "é\x07\t\n".encode() + b"\xff\x9b")
     assert text == "HTTP/1.1 200\nA: \\x1b[2J\n\né\\x07\t\n\\xff\\x9b"

@@ -283,9 +283,10 @@ def test_a_file_that_tells_too_little_still_tells_what_it_had(file: Path, monkey
             ledger.put(number, digests(number))
             ledger.keep(0)
         assert (held(opened(file)), opened(file).forgotten_until) == ((1, digests(1)), None)
+        assert ledger.failure == "No space left on device"
         full.undo()
         ledger.settle(0)
-    assert [entry["event"] for entry in logs] == ["answers can't be kept"]
+    assert ([entry["event"] for entry in logs], ledger.failure) == (["answers can't be kept"], "")
     ledger.keep(0)
     assert held(opened(file)) == (1, digests(1, 2, 3))
 

@@ -128,6 +128,7 @@ class ByRequests:
             "migrated": copy.has_migrated,
             "rolled_back": copy.rolled_back,
             "may_be_lost": copy.majority.may_be_lost,
+            "why_not_recorded": copy.majority.why_not_recorded,
             "first_left_out": copy.majority.first_left_out,
             "outvoted": copy.recovery.recheck.warning if copy.recovery.recheck else "",
             "answers_all_reads": copy.one_copy.answers_all,

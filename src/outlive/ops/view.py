@@ -240,6 +240,8 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     lines += _stopped(rows)
     for name, why in ((row["name"], row["why_not_up"]) for row in rows if row.get("why_not_up")):
         lines.append(f"{name}'s service does not come up: {why} (`outlive logs {name}`)")
+    for name, why in ((row["name"], row["why_not_recorded"]) for row in rows if row.get("why_not_recorded")):
+        lines.append(f"{name} can't record its answers, so they don't count: {why} - see to its disk")
     if {row["executes"] for row in rows if "executes" in row} == {False}:
         lines.append(NOBODY_EXECUTES)
     if parted := ", ".join(row["name"] for row in rows if row.get("parted")):

@@ -41,8 +41,8 @@ UNKNOWN says that there is no answer to hold a copy to. It matches every digest,
                                                                          (`Agreement._use_up_retry`)
     a retrial from before this copy's log      `Majority.heed`           `Agreement._join` again
     a success that an operator gave up         `excused`                 all copies answer anew (`retrials`)
-    an index outside the ledger                `Ledger.get`              a copy that has executed it uncompared is
-                                                                         rebuilt (`Agreement._ask`)
+    an index outside the ledger                `Ledger.get`              a copy starts from a snapshot after it
+                                                                         (`Agreement.gap_end`)
 
 A copy that has lost its answer and hears only of failures is rebuilt and asked again. If it gives no answer then
 either, it stands before the command until the others agree, or an operator decides (`Rulings.report`).

@@ -96,7 +96,8 @@ class KeptLedger(Ledger):
         """The file tells something else from here on; None if it tells all."""
         self._anew = True
         """The file has to be written anew."""
-        self._failing = False
+        self.failure = ""
+        """Why the file can't be written; empty while it can."""
         self._lengths = _Lengths(0, 0, 0)
         self.urgent = False
         """The disk lacks something that it must have before anybody hears of it."""
@@ -168,16 +169,16 @@ class KeptLedger(Ledger):
             else:
                 self._extend(self._change(agreed, self._changed) if self._changed else b"")
         except OSError as error:
-            if not self._failing:
+            if not self.failure:
                 log.error("answers can't be kept", file=str(self._path), why=error.strerror)
-            self._anew = self._failing = self.urgent = True
+            self.failure = error.strerror or str(error)
+            self._anew = self.urgent = True
             self._put_aside()
         else:
             if anew:
                 self._outdated.unlink(missing_ok=True)
                 self._anew = False
-            self._failing = self.urgent = False
-            self._changed = None
+            self.failure, self.urgent, self._changed = "", False, None
 
     def _put_aside(self) -> None:
         """Raises StorageBroken if even that fails: the next start would take the file for all that was answered."""

@@ -415,6 +415,11 @@ class Majority:
         return index
 
     @property
+    def why_not_recorded(self) -> str:
+        """Why this copy's answers can't be written down, so that it has no vote; empty if they can."""
+        return self._ledger.failure
+
+    @property
     def may_be_lost(self) -> str:
         """Name the last request that most copies fail now, and that may have succeeded before."""
         return next((what for index, what in reversed(self._maybe_lost) if self.agreement.is_agreed_failure(index)), "")
