@@ -437,6 +437,18 @@ async def test_an_operator_decides_if_the_copies_that_are_asked_again_never_answ
     assert len(three.log) == 1, "neither may say that it never answered"
 
 
+async def test_a_split_is_undecided_also_at_a_copy_that_lost_its_answer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a removal, all copies that are left may be such. Writes would wait without a word."""
+    for name in ("SWEEP_SECONDS", "UNDECIDED_SECONDS"):
+        monkeypatch.setattr(limits, name, 0.01)
+    view = lose_answer(Three(tmp_path, 1), ONE)
+    view.agreement.on_split(1)
+    await until(lambda: view.rulings.undecided == 1)
+    assert view.rulings.admit(1), "it may still be asked again"
+
+
 async def test_a_refusal_where_most_have_forgotten_costs_no_rebuild(tmp_path: Path) -> None:
     """Every newcomer would meet it again."""
     three = Three(tmp_path, 1)

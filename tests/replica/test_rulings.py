@@ -269,7 +269,7 @@ async def test_a_report_is_told_once_it_is_on_disk_and_forgotten_once_a_majority
 ) -> None:
     monkeypatch.setattr(limits, "REPROPOSE_SECONDS", 0.01)
     with monkeypatch.context() as full, capture_logs() as logs:
-        full.setattr("outlive.replica.rulings.replace_file", refuse)
+        full.setattr("outlive.replica.reports.replace_file", refuse)
         three.views[THREE].rulings.failed(1, "silent")
         await until(lambda: len(logs) > 3)
         assert len(three.log) == 3

@@ -44,8 +44,7 @@ service does by chance can't be kept the same.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -53,18 +52,15 @@ import msgspec
 import structlog
 
 from outlive import limits
-from outlive.durable import replace_file, with_checksum, without_checksum
-from outlive.errors import StorageBroken
 from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement
-from outlive.replica.answers import UNKNOWN, differing_part, listed, without_fields
+from outlive.replica.answers import UNKNOWN
 from outlive.replica.halts import Halts, Ruling
 from outlive.replica.letters import Letter
 from outlive.replica.notes import (
     FOR_EVER,
     NEVER,
     Cause,
-    Electorate,
     LogAhead,
     Note,
     Report,
@@ -73,15 +69,13 @@ from outlive.replica.notes import (
     Unrepeatable,
     note_command,
 )
+from outlive.replica.reports import differing_parts, load_reports, may_be_answered, save_reports
 from outlive.replica.retrials import IN_A_REPLAY, Retrial
 from outlive.replica.sessions import SessionTable
 from outlive.types import Index, ReplicaId
-from outlive.wire import UNDECODABLE, encode_batch, encode_command
+from outlive.wire import encode_batch, encode_command
 
 log = structlog.get_logger(room="replica")
-
-_encode = msgspec.msgpack.Encoder().encode
-_decoder = msgspec.msgpack.Decoder(list[Report])
 
 
 class _Since(NamedTuple):
@@ -138,7 +132,7 @@ class Rulings:
         self._file = file
         self._new_id = new_id
         self._loop = asyncio.get_running_loop()
-        self._mine = {report.index: report for report in _load(file)}
+        self._mine = {report.index: report for report in load_reports(file)}
         """This replica's reports about commands that are not agreed."""
         self._saved = self._mine
         """Those that are in the file."""
@@ -150,6 +144,8 @@ class Rulings:
         self._suspects: dict[Index, Cause] = {}
         self._cannot_report: set[Index] = set()
         """Commands that failed here too, of which this replica can't say that it never answered them."""
+        self._split: Index = 0
+        """The last command with split answers of which this copy has lost its own. It may still be asked again."""
         self._trying: Index = 0
         """The suspect that was last let in for its trial, until the next call of `failed`.
 
@@ -317,7 +313,9 @@ class Rulings:
         if index <= self._agreement.agreed or index in self._mine:
             return
         if answer == UNKNOWN:  # it has lost its answer, but peers may have counted it, so it can't say "never"
-            if cause != "differs":
+            if cause == "differs":
+                self._split = index
+            else:
                 self._cannot_report.add(index)
             return
         if answer != NEVER and cause != "differs":
@@ -353,7 +351,7 @@ class Rulings:
         while self._saved is not self._mine:
             mine = self._mine
             try:
-                await asyncio.to_thread(replace_file, self._file, with_checksum(_encode([*mine.values()])))
+                await asyncio.to_thread(save_reports, self._file, mine.values())
                 self._saved = mine
             except OSError as error:
                 log.error("reports can't be kept", file=str(self._file), why=error.strerror)
@@ -487,13 +485,13 @@ class Rulings:
         """Set a command aside if no answer to it can have had a majority, whenever that was counted."""
         electorates = self._ahead.electorates_since(index)
         reports = self._reports[index].values()
-        if not electorates or self.of(index) is not None or any(_may_be_answered(one, reports) for one in electorates):
+        if not electorates or self.of(index) is not None or any(may_be_answered(one, reports) for one in electorates):
             return
         self._agreement.refuse_if_answered(index)
         if index in self.retrials:
             self._fail_retrial(index)
         elif len({report.answer for report in reports} - {NEVER}) > 1:
-            self._set_aside(Ruling(index, "differs", _differing(reports)))
+            self._set_aside(Ruling(index, "differs", differing_parts(reports)))
         else:
             self._set_aside(Ruling(index, next(report.cause for report in reports if report.answer == NEVER)))
 
@@ -557,7 +555,8 @@ class Rulings:
         replays = executed < index - 1
         is_on_trial = executed < index == self._trying and index not in self._mine  # it may take minutes
         awaits_trial = replays or is_on_trial
-        if self._next.at != index or awaits_trial or self.of(index) is not None or not self.is_in_question(index):
+        is_open = self.of(index) is None and (self.is_in_question(index) or index == self._split)
+        if self._next.at != index or awaits_trial or not is_open:
             self._next, self.undecided = _Since(index, now), 0
         elif not self.undecided and now - self._next.began_at > limits.UNDECIDED_SECONDS:
             self.undecided = index
@@ -566,32 +565,3 @@ class Rulings:
 
 STAYS_AWAY = "this copy stays away until a peer has taken its next snapshot"
 OPERATOR_HINT = "a majority may have answered it, but too few copies can confirm that; see `outlive deadletter list`"
-
-
-def _may_be_answered(electorate: Electorate, reports: Collection[Report]) -> bool:
-    """Say whether a majority may have given one answer: who made no report may have given any."""
-    told = [report.answer for report in reports if report.replica in electorate.voters]
-    if len({report.kind for report in reports if report.kind}) > 1:
-        told = [*map(without_fields, told)]  # as `Agreement` counts them then
-    most = max(Counter(answer for answer in told if answer != NEVER).values(), default=0)
-    return most + len(electorate.voters) - len(told) >= electorate.majority
-
-
-def _differing(reports: Collection[Report]) -> str:
-    """Name the parts of the answers that are not the same in all reports."""
-    told = [report.parts for report in reports if report.parts]
-    names = dict.fromkeys(name for parts in told for name in parts)
-    differing = [name for name in names if len({parts.get(name) for parts in told}) > 1]
-    if not differing:  # copies that were far ahead have kept only the digests
-        one, *_, other = sorted({report.answer for report in reports} - {NEVER})
-        differing = ["status" if (part := differing_part(one, other, names)).startswith("status") else part]
-    return "status" if "status" in differing else listed(differing)  # the rest follows, and may be of our own 502
-
-
-def _load(file: Path) -> list[Report]:
-    try:
-        return _decoder.decode(without_checksum(file.read_bytes()))
-    except FileNotFoundError:
-        return []
-    except UNDECODABLE as error:
-        raise StorageBroken(f"damaged: {error} - {file}", "let this replica rejoin as a new member") from error
