@@ -419,7 +419,7 @@ def test_a_start_from_a_snapshot_forgets_no_answers_before_it(crowd: Crowd) -> N
     """Should that snapshot be damaged later, the copy executes them again, and has to be held to them."""
     one, *_ = three(crowd)
     crowd.execute()
-    one.agreement.secure()
+    one.agreement.write_and_sync()
     one.restart(5)
     assert one.agreement._ledger.get(1) == answer(1)
 

@@ -51,7 +51,7 @@ def held(ledger: Ledger) -> tuple[int, bytes]:
 def test_what_was_kept_is_there_after_the_process_was_killed(file: Path) -> None:
     first = opened(file, first_life=True)
     first.put(1, digests(1, 2, 3))
-    first.keep(2)
+    first.write(2)
     first.put(4, digests(4))
     second = opened(file)
     assert (held(second), second.agreed_at_start, second.forgotten_until) == ((1, digests(1, 2, 3)), 2, 0)
@@ -62,11 +62,11 @@ def test_a_file_that_can_neither_be_written_nor_put_aside_ends_the_replica(file:
     file.mkdir()
     file.with_suffix(".outdated").touch()
     with pytest.raises(StorageBroken, match="replace this replica"):
-        ledger.keep(0)
+        ledger.write(0)
 
 
 STEPS = st.lists(
-    st.tuples(st.sampled_from(["put", "cut", "forget", "keep"]), st.integers(0, 12), st.lists(st.integers(1, 9)))
+    st.tuples(st.sampled_from(["put", "cut", "forget", "write"]), st.integers(0, 12), st.lists(st.integers(1, 9)))
 )
 
 
@@ -85,8 +85,8 @@ def test_whatever_changed_the_file_tells_it(
                 one.cut(place)
             elif what == "forget":
                 one.forget(place)
-        if what == "keep":
-            ledger.keep(place)
+        if what == "write":
+            ledger.write(place)
             assert held(opened(file)) == held(plain)
     assert held(ledger) == held(plain)
 
@@ -96,7 +96,7 @@ def three_changes(file: Path) -> tuple[KeptLedger, list[bytes]]:
     ledger, stages = opened(file, first_life=True), []
     for number in (1, 2, 3):
         ledger.put(number, digests(number))
-        ledger.keep(0)
+        ledger.write(0)
         stages.append(file.read_bytes())
     return ledger, stages
 
@@ -122,7 +122,7 @@ def test_any_other_damage_is_refused(file: Path, monkeypatch: pytest.MonkeyPatch
     ledger, _ = three_changes(file)
     if power_cut:
         ledger.sync()
-        ledger.keep(0)
+        ledger.write(0)
         monkeypatch.setattr(kept_ledger, "cache_id", lambda directory: "x" * 36)
     whole = file.read_bytes()
     for at, byte in enumerate(whole):
@@ -135,11 +135,11 @@ def test_any_other_damage_is_refused(file: Path, monkeypatch: pytest.MonkeyPatch
 def test_an_idle_ledger_comes_to_rest(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ledger, _ = three_changes(file)
     ledger.sync()
-    ledger.mark(0)
+    ledger.write_agreed(0)
     monkeypatch.setattr(kept_ledger, "fsync_path", lambda path: pytest.fail("synced again"))
     monkeypatch.setattr(kept_ledger, "_append", lambda *_: pytest.fail("written again"))
     ledger.sync()
-    ledger.mark(0)
+    ledger.write_agreed(0)
 
 
 def test_a_sync_that_fails_during_an_append_is_not_forgotten(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -147,9 +147,9 @@ def test_a_sync_that_fails_during_an_append_is_not_forgotten(file: Path, monkeyp
     ledger.put(4, digests(4))
     monkeypatch.setattr(kept_ledger, "fsync_path", no_room)
     monkeypatch.setattr(kept_ledger, "_append", lambda *_: ledger.sync())  # and the kernel drops what was written
-    ledger.keep(0)
+    ledger.write(0)
     monkeypatch.undo()
-    ledger.keep(0)
+    ledger.write(0)
     assert held(opened(file)) == (1, digests(1, 2, 3, 4))
 
 
@@ -163,7 +163,7 @@ def test_the_file_of_an_earlier_build_is_read(file: Path) -> None:
 def test_damage_after_a_clean_stop_does_not_pass_for_a_kill(file: Path) -> None:
     ledger = opened(file, first_life=True)
     ledger.put(1, digests(1))
-    ledger.settle(1)
+    ledger.close(1)
     file.write_bytes(file.read_bytes()[:-1])
     with pytest.raises(StorageBroken, match="damaged"):
         opened(file)
@@ -177,52 +177,52 @@ def test_a_failure_is_on_the_disk_before_anybody_is_told(file: Path, monkeypatch
     ledger = opened(file, first_life=True)
     for index, digest in enumerate((digests(1), SAID_503, digests(3)), 1):
         ledger.put(index, digest)
-        ledger.keep(0)
+        ledger.write(0)
     power.cut([file.parent])
     assert held(opened(file)) == (1, digests(1) + SAID_503)
 
 
 def test_a_file_that_is_put_aside_stays_so_after_a_power_cut(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It was settled, so it would pass for all that this copy has answered."""
-    opened(file, first_life=True).settle(0)
+    opened(file, first_life=True).close(0)
     on_disk: list[str] = []
     monkeypatch.setattr(kept_ledger, "replace_file", no_room)
     monkeypatch.setattr(kept_ledger, "fsync_path", lambda path: on_disk.extend(one.name for one in path.iterdir()))
-    opened(file).keep(0)
+    opened(file).write(0)
     assert on_disk == ["ledger.outdated"]
 
 
 def test_no_answer_is_told_while_the_disk_may_not_know_that(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    opened(file, first_life=True).settle(0)
+    opened(file, first_life=True).close(0)
     for name in ("replace_file", "fsync_path"):
         monkeypatch.setattr(kept_ledger, name, no_room)
-    (ledger := opened(file)).keep(0)
-    assert ledger.urgent
+    (ledger := opened(file)).write(0)
+    assert ledger.awaits_disk
     monkeypatch.undo()
-    ledger.keep(0)
-    assert not ledger.urgent
+    ledger.write(0)
+    assert not ledger.awaits_disk
 
 
 def test_after_a_power_cut_answers_may_be_missing(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ledger = opened(file, first_life=True)
     ledger.put(1, digests(1))
-    ledger.keep(1)
+    ledger.write(1)
     monkeypatch.setattr(kept_ledger, "cache_id", lambda directory: "x" * 36)
     after = opened(file)
     assert (held(after), after.forgotten_until) == ((1, digests(1)), None)
     after.bound_forgotten(7)
-    after.keep(1)
+    after.write(1)
     assert opened(file).forgotten_until == 7, "the next life knows no more about the first one"
 
 
 def test_after_a_clean_end_the_machine_may_be_restarted(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ledger = opened(file, first_life=True)
     ledger.put(1, digests(1))
-    ledger.settle(1)
+    ledger.close(1)
     monkeypatch.setattr(kept_ledger, "cache_id", lambda directory: "x" * 36)
     after = opened(file)
     assert (held(after), after.forgotten_until) == ((1, digests(1)), 0)
-    after.keep(1)
+    after.write(1)
     monkeypatch.setattr(kept_ledger, "cache_id", lambda directory: "y" * 36)
     assert opened(file).forgotten_until is None
 
@@ -230,8 +230,8 @@ def test_after_a_clean_end_the_machine_may_be_restarted(file: Path, monkeypatch:
 def test_what_an_earlier_life_left_is_in_the_file_that_replaces_it(file: Path) -> None:
     first = opened(file, first_life=True)
     first.put(1, digests(1))
-    first.settle(1)
-    opened(file).keep(1)
+    first.close(1)
+    opened(file).write(1)
     assert held(opened(file)) == (1, digests(1))
 
 
@@ -244,14 +244,14 @@ def test_the_file_is_never_replaced_by_one_that_the_disk_lacks(file: Path, monke
     for until in (0, 1):
         synced.clear()
         ledger.bound_forgotten(until)
-        ledger.keep(1)
+        ledger.write(1)
         assert file.stat().st_ino in synced
 
 
 def test_digests_that_left_out_other_fields_say_nothing_of_the_fields(file: Path) -> None:
     ledger = opened(file, first_life=True)
     ledger.put(1, b"\1" * DIGEST_BYTES * 2)
-    ledger.keep(1)
+    ledger.write(1)
     after = opened(file, kind=b"other" + bytes(11))
     assert held(after) == (1, (b"\1" * 2 + bytes(6) + b"\1" * 8) * 2), "a peer may have counted the second"
     assert (after.agreed_at_start, after.forgotten_until) == (1, None)
@@ -264,7 +264,7 @@ def test_they_still_tell_where_a_redirect_leads(file: Path, ignored: str, may_le
     saved, refused = (Outcome(302, b"Location: %b\r\nSet-Cookie: a\r\n" % to, b"") for to in (b"/notes", b"/login"))
     ledger = opened(file, kind=before.kind, first_life=True)
     ledger.put(1, to_request(b"id", before(saved)))
-    ledger.keep(1)
+    ledger.write(1)
     agreed = opened(file, kind=now.kind).get(1)
     assert matches(to_request(b"id", now(saved)), agreed)
     assert matches(to_request(b"id", now(refused)), agreed) == may_lead_elsewhere
@@ -275,19 +275,19 @@ def test_a_file_that_tells_too_little_still_tells_what_it_had(file: Path, monkey
     """A later life must not take it for all there was. Nor may it do without: it would not know what had failed."""
     ledger = opened(file, first_life=True)
     ledger.put(1, digests(1))
-    ledger.keep(0)
+    ledger.write(0)
     with monkeypatch.context() as full, capture_logs() as logs:
         full.setattr(os, "pwrite", refuse)
         full.setattr(kept_ledger, "replace_file", refuse)
         for number in (2, 3):
             ledger.put(number, digests(number))
-            ledger.keep(0)
+            ledger.write(0)
         assert (held(opened(file)), opened(file).forgotten_until) == ((1, digests(1)), None)
         assert ledger.failure == "No space left on device"
         full.undo()
-        ledger.settle(0)
+        ledger.close(0)
     assert ([entry["event"] for entry in logs], ledger.failure) == (["answers can't be kept"], "")
-    ledger.keep(0)
+    ledger.write(0)
     assert held(opened(file)) == (1, digests(1, 2, 3))
 
 
@@ -299,7 +299,7 @@ def refuse(*_: object) -> int:
 def test_a_rescue_keeps_the_agreed_answers_up_to_an_index(file: Path, last: int, left: tuple[int, ...]) -> None:
     first = opened(file, first_life=True)
     first.put(1, digests(1, 2, 3, 4))
-    first.settle(3)
+    first.close(3)
     first.outvoted.touch()
     cut_file(file, KIND, Held(last), lambda index: None)
     again = opened(file)
@@ -312,7 +312,7 @@ def test_a_rescue_keeps_the_answers_to_what_was_voted_for(file: Path, voted: byt
     created = (201).to_bytes(2, "big").ljust(DIGEST_BYTES, b"\1")
     first = opened(file, first_life=True)
     first.put(1, to_request(b"aa", created) + SAID_503 + to_request(b"cc", created) + SAID_503)
-    first.settle(4)
+    first.close(4)
     marks: list[int] = []
     cut_file(file, KIND, Held(0, [bytes([letter]) * 16 for letter in voted]), marks.append)
     assert opened(file).last == last
@@ -324,7 +324,7 @@ def test_a_rescue_keeps_a_failure_after_a_command_without_an_answer(file: Path, 
     """It would be executed, though its client was told that it had failed."""
     first = opened(file, first_life=True)
     first.put(1, before + SAID_503 + NOT_EXECUTED)
-    first.settle(3)
+    first.close(3)
     cut_file(file, KIND, Held(0, [b"aa", b"aa", b"bb"]), lambda index: None)
     assert opened(file).last == 2
 
@@ -338,7 +338,7 @@ def test_a_rescue_makes_up_for_a_missing_file(file: Path) -> None:
 def test_a_rescue_says_that_it_drops_a_damaged_file(file: Path) -> None:
     first = opened(file, first_life=True)
     first.put(1, digests(1, 2, 3))
-    first.settle(3)
+    first.close(3)
     file.write_bytes(file.read_bytes()[:-1] + b"x")
     marks: list[int] = []
     with capture_logs() as said:

@@ -497,7 +497,7 @@ async def test_a_ruling_that_was_lost_with_the_peers_is_replaced(tmp_path: Path,
     """While there are other voters, it is only on its way."""
     ledger = kept_ledger.KeptLedger(tmp_path / "ledger", digest_of.kind, first_life=True)
     ledger.put(1, NOT_EXECUTED + answer(201))
-    ledger.settle(2)
+    ledger.close(2)
     ordering = MemoryOrdering([batch_of(command(1), command(2))], replicas)
     view = Majority(ONE, ordering, Nobody(), tmp_path, WORLD.now_ms, lambda: bytes(16), MajorityOptions())
     ordering.on_delivered, ordering.at_once = view.ahead.look, True

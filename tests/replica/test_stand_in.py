@@ -33,7 +33,7 @@ async def test_a_replay_that_is_over_writes_nothing_more(drilled: Drilled, monke
     monkeypatch.setattr(limits, "ANSWERS_SYNC_SECONDS", 0)
     await drilled.stand_in(drilled.work).carry_on(drilled.snapshot(START, [1, 2, 3]))
     marks: list[int] = []
-    monkeypatch.setattr(KeptLedger, "mark", lambda _, agreed: marks.append(agreed))
+    monkeypatch.setattr(KeptLedger, "write_agreed", lambda _, agreed: marks.append(agreed))
     for _ in range(3):
         await asyncio.sleep(0)
     assert not marks

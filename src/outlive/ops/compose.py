@@ -293,7 +293,8 @@ def copy(
         retire(old)  # a run without a driver may be the cure for what they lack
         log.warning("without a driver the log is executed, and old snapshots are moved to snapshots.unused")
     made = Copy(order, mesh, process, options, kept, world, observe)
-    if not (order.status().point or made.majority.agreement.secure()):  # or a later start would take it for lost
+    # Without a ledger, a later start would take it for lost.
+    if not (order.status().point or made.majority.agreement.write_and_sync()):
         raise StorageBroken(f"the record of answers can't be written - {options.answers}", "check the disk")
     made.recovery.starter.can_be_emptied = place(config).uses_state_dir
     if config.state == "directory" and made.checkpoints:

@@ -200,7 +200,7 @@ class Agreement:
         if index > self._ledger.last or (index > self.agreed and completes(digest, kept)):
             self._ledger.put(index, digest)  # a new write takes this branch, unless the peers were quicker
             if self.in_contract_state:
-                self._ledger.keep(self.agreed)
+                self._ledger.write(self.agreed)
             self._flush_soon(more=more)
         elif not matches(digest, kept) or self._use_up_retry(index, digest):
             self._found_wrong(WrongAnswer(index, digest, kept))
@@ -306,15 +306,15 @@ class Agreement:
         """Learn that it knows of all answers it gave to commands after `until`."""
         self._ledger.bound_forgotten(until)
 
-    def secure(self) -> bool:
+    def write_and_sync(self) -> bool:
         """Have the disk know all answers, and how far they are agreed; say whether it does."""
-        self._ledger.secure(self.agreed)
-        return not self._ledger.urgent
+        self._ledger.write_and_sync(self.agreed)
+        return not self._ledger.awaits_disk
 
     def close(self) -> None:
         """Be silent, and have all reach the disk."""
         self._closed = True
-        self._ledger.settle(self.agreed)
+        self._ledger.close(self.agreed)
 
     # --- peers -------------------------------------------------------------------------------------------------------
 
@@ -386,7 +386,7 @@ class Agreement:
 
     def _tell(self, to: tuple[ReplicaId, ...], first: Index) -> Index:
         """Tell digests from `first` on, as many as a message holds; return the last."""
-        self._ledger.keep(self.agreed)
+        self._ledger.write(self.agreed)
         first = max(min(first, self.agreed + 1), self._ledger.first)
         digests = self._ledger.run(first, min(first + limits.ANSWERS_TOLD_MAX - 1, self._ledger.may_tell(self.agreed)))
         before = self._ledger.run(max(first - limits.ANSWERS_OVERLAP, self._ledger.first), first - 1)
@@ -419,7 +419,7 @@ class Agreement:
         self._flush_soon(more=False)
         if not self._closed and self._loop.time() - self._synced_at >= limits.ANSWERS_SYNC_SECONDS:
             self._synced_at = self._loop.time()
-            self._ledger.mark(self.agreed)
+            self._ledger.write_agreed(self.agreed)
             self._loop.run_in_executor(None, self._ledger.sync, self.agreed)
 
     # --- what is agreed ----------------------------------------------------------------------------------------------
@@ -431,7 +431,7 @@ class Agreement:
             if self._told < self._ledger.last:  # that was more than a message holds
                 self._flush_soon(more=True)
         if self.confirmed > before:
-            self._ledger.mark(self.agreed)  # what leaves may rest on this copy's own answers
+            self._ledger.write_agreed(self.agreed)  # what leaves may rest on this copy's own answers
             self.on_agreed()
 
     def _next_agreed(self) -> bytes:
@@ -469,9 +469,9 @@ class Agreement:
             if self._time_dispute(first) >= limits.PEER_AWAY_SECONDS:
                 self.on_split(first)
             return b""
-        if digests and not self._ledger.urgent:
-            self._ledger.keep(self.agreed)  # our own vote may be in that majority, and must not be forgotten
-            return b"" if self._ledger.urgent else digests
+        if digests and not self._ledger.awaits_disk:
+            self._ledger.write(self.agreed)  # our own vote may be in that majority, and must not be forgotten
+            return b"" if self._ledger.awaits_disk else digests
         return digests
 
     def _join(self, index: Index) -> None:

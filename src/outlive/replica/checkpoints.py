@@ -289,7 +289,7 @@ class Checkpoints:
             raise Misbehaviour("the copy differs from the majority")
         if stretch != self._applier.stretch or self._halted or self.is_dying():
             return False
-        if not self._agreement.secure():  # a start from this snapshot would drop them
+        if not self._agreement.write_and_sync():  # a start from this snapshot would drop them
             raise StorageBroken("the answers up to there can't be written to the disk")
         return True
 

@@ -15,6 +15,15 @@ and is overwritten in place after each change.
     file      head, changes
     head      kind of digests, id of the page cache, `forgotten_until`, bytes written, bytes synced, CRC-32 of these
     change    CRC-32 of the rest, index up to which all is agreed, first index, number of digests, digests
+
+There are five ways to write it:
+
+    method             is called                           the file gets                  waits for the disk
+    `write`            before answers are told             the changes                    if it `awaits_disk`
+    `write_agreed`     before an answer leaves             also how far all is agreed     the same
+    `write_and_sync`   before a snapshot or the like       the same                       always
+    `sync`             each second, in a thread            nothing                        always
+    `close`            at an orderly stop                  all anew, marked as complete   always
 """
 
 from __future__ import annotations
@@ -55,7 +64,7 @@ _OLD_HEAD = struct.Struct(">16s36sQ")
 """Earlier builds wrote no lengths, and no checksum."""
 _CRC = struct.Struct(">I")
 _CHANGE = struct.Struct(">QQI")
-_SETTLED = bytes(36)
+_CLOSED = bytes(36)
 """In place of the id of the page cache: all has reached the disk."""
 _NOT_KNOWN = (1 << 64) - 1
 _OUTDATED, OUTVOTED = ".outdated", ".outvoted"
@@ -99,7 +108,7 @@ class KeptLedger(Ledger):
         self.failure = ""
         """Why the file can't be written; empty while it can."""
         self._lengths = _Lengths(0, 0, 0)
-        self.urgent = False
+        self.awaits_disk = False
         """The disk lacks something that it must have before anybody hears of it."""
         self._weakened: deque[Index] = deque()
         """Where an answer that is not agreed may be `is_weakened`."""
@@ -111,7 +120,7 @@ class KeptLedger(Ledger):
         if first > self.last or self.run(first, first + len(digests) // DIGEST_BYTES - 1) != digests:
             super().put(first, digests)
             self._changed = min(self._changed or first, first)
-            self.urgent = self.urgent or any_server_error(digests)
+            self.awaits_disk = self.awaits_disk or any_server_error(digests)
 
     def cut(self, last: Index) -> None:
         """Drop what comes after `last`."""
@@ -141,8 +150,8 @@ class KeptLedger(Ledger):
         return weakened[0] if weakened else 0
 
     def may_tell(self, agreed: Index) -> Index:
-        """Return the last answer that peers may hear. While the disk lacks something urgent, it is an agreed one."""
-        return agreed if self.urgent else self.last
+        """Return the last answer that peers may hear. While this `awaits_disk`, it is an agreed one."""
+        return agreed if self.awaits_disk else self.last
 
     def last_vote(self, agreed: Index) -> Index:
         """Return the last answer that may count."""
@@ -158,7 +167,7 @@ class KeptLedger(Ledger):
         self.forgotten_until = until
         self._anew = True
 
-    def keep(self, agreed: Index) -> None:
+    def write(self, agreed: Index) -> None:
         """Have the file tell what is held here. If that fails, no new answer counts until it is written anew."""
         if self._changed is None and not self._anew and self._lengths.synced == self._lengths.synced_in_head:
             return
@@ -172,13 +181,13 @@ class KeptLedger(Ledger):
             if not self.failure:
                 log.error("answers can't be kept", file=str(self._path), why=error.strerror)
             self.failure = error.strerror or str(error)
-            self._anew = self.urgent = True
+            self._anew = self.awaits_disk = True
             self._put_aside()
         else:
             if anew:
                 self._outdated.unlink(missing_ok=True)
                 self._anew = False
-            self.failure, self.urgent, self._changed = "", False, None
+            self.failure, self.awaits_disk, self._changed = "", False, None
 
     def _put_aside(self) -> None:
         """Raises StorageBroken if even that fails: the next start would take the file for all that was answered."""
@@ -191,19 +200,19 @@ class KeptLedger(Ledger):
         with contextlib.suppress(OSError):  # no new answer is told until the file is written anew
             fsync_path(self._path.parent)  # or a power cut may bring it back, with a head that says it is whole
 
-    def mark(self, agreed: Index) -> None:
-        """As `keep`, but write `agreed` for its own sake. A rescue keeps only the digests up to there."""
+    def write_agreed(self, agreed: Index) -> None:
+        """As `write`, but write `agreed` for its own sake. A rescue keeps only the digests up to there."""
         if agreed != self._marked:
             self._marked, self._changed = agreed, self._changed or self.last + 1
-        self.keep(agreed)
+        self.write(agreed)
 
-    def secure(self, agreed: Index) -> None:
-        """As `keep`, but write `agreed` for its own sake, and wait for the disk."""
-        self._changed, self.urgent = self._changed or self.last + 1, True
-        self.keep(agreed)
+    def write_and_sync(self, agreed: Index) -> None:
+        """As `write`, but write `agreed` for its own sake, and wait for the disk."""
+        self._changed, self.awaits_disk = self._changed or self.last + 1, True
+        self.write(agreed)
 
     def sync(self, marked: Index = 0) -> None:
-        """Have the disk take what was written; blocks. `marked` is what `mark` was given before."""
+        """Have the disk take what was written; blocks. `marked` is what `write_agreed` was given before."""
         if self._lengths.synced < self._lengths.written and not self._anew:
             try:
                 self._sync()
@@ -213,9 +222,9 @@ class KeptLedger(Ledger):
         if not self._anew:
             self.agreed_on_disk = max(self.agreed_on_disk, marked)
 
-    def settle(self, agreed: Index) -> None:
+    def close(self, agreed: Index) -> None:
         """Have all reach the disk; it is the last that is written."""
-        self.keep(agreed)
+        self.write(agreed)
         try:
             self.write_whole(agreed)
         except OSError as error:
@@ -224,7 +233,7 @@ class KeptLedger(Ledger):
     def write_whole(self, agreed: Index) -> None:
         """Write the file anew, as one that a power cut can't shorten. Raises OSError."""
         self._anew = True  # nothing may be appended to that
-        self._replace(agreed, _SETTLED)
+        self._replace(agreed, _CLOSED)
 
     # --- the file ----------------------------------------------------------------------------------------------------
 
@@ -239,7 +248,7 @@ class KeptLedger(Ledger):
         end, synced = lengths.written + len(change), lengths.synced
         _append(self._path, lengths.written, change, self._head(self._cache, end, synced))
         lengths.written, lengths.synced_in_head = end, synced
-        if self.urgent:
+        if self.awaits_disk:
             self._sync()
 
     def _sync(self) -> None:
@@ -267,7 +276,7 @@ class KeptLedger(Ledger):
         except FileNotFoundError:
             return
         kind, cache, forgotten, written, synced, start = _read_head(data)
-        is_whole = is_current and cache in (_SETTLED, self._cache)
+        is_whole = is_current and cache in (_CLOSED, self._cache)
         end = self._load_changes(data, start)
         if end < (written if is_whole else synced):
             raise StorageBroken(f"damaged after byte {end} - {self._path}", _REJOIN)

@@ -350,7 +350,7 @@ class Majority:
             self.mark_sound_until(index)  # no later command is at the service: `contract` allows no pipeline
         if status_of(digest) >= 500 and index > self.recalled.failed:
             self.recalled.note_server_error(index)
-        if is_failure(digest) and index > self.agreement.agreed and not self.agreement.secure():
+        if is_failure(digest) and index > self.agreement.agreed and not self.agreement.write_and_sync():
             self.wrong.set(index)
 
     def _name_failure(self, index: Index, command: Command, outcome: Outcome, when: str) -> None:
@@ -389,7 +389,7 @@ class Majority:
             if retrial is not None and retrial.outcome is not None and agreement.has_answer(at):
                 agreement.keep_failure(*failure)
             if not failures:
-                agreement.secure()
+                agreement.write_and_sync()
 
     def may_answer(self, index: Index) -> bool:
         """Say whether a client may get this copy's answer to a command.

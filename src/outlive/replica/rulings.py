@@ -532,7 +532,7 @@ class Rulings:
         self._suspects = {index: cause for index, cause in self._suspects.items() if index > agreed}
         self._cannot_report = {index for index in self._cannot_report if index > agreed}
         # The ledger has to stand in for a report before that goes: after a power cut the log may lack the ruling.
-        if any(index <= agreed for index in self._mine) and self._agreement.secure():
+        if any(index <= agreed for index in self._mine) and self._agreement.write_and_sync():
             self._mine = {index: report for index, report in self._mine.items() if index > agreed}
             self._save()
         elif self._saved is self._mine and now - self._told_at > limits.REPROPOSE_SECONDS:

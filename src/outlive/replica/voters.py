@@ -52,7 +52,7 @@ class Voters:
         if _are_most_gone(_since_sole_voter(electorates), present):
             return True
         given = {replica: peer.once_given(index) for replica, peer in self._peers.items()}
-        given[self._me] = b"" if self._ledger.urgent else self._ledger.run(index, index)  # or it may be forgotten
+        given[self._me] = b"" if self._ledger.awaits_disk else self._ledger.run(index, index)  # or it may be forgotten
         no_answers = (b"",) if digest == UNKNOWN else (b"", UNKNOWN)  # who has forgotten may yet go with a peer's
         for electorate in electorates:
             voters = [voter for voter in electorate.voters if reported.get(voter) != NEVER]
