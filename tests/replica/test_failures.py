@@ -35,3 +35,12 @@ async def test_a_reset_is_a_failure_only_of_a_service_that_does_it_again(
         assert ([one.outcome.status for one in copy.applied[-2:]], copy.process.restarts) == (statuses, restarts)
     finally:
         await copy.close()
+
+
+async def test_what_was_sent_with_an_undecided_command_holds_no_passed_calls_up() -> None:
+    """The copy does not get to those commands before an operator has decided."""
+    copy = Copy()
+    copy.applier.alone_until = 2
+    assert copy.applier.is_trying
+    copy.applier.majority.rulings.undecided = 1
+    assert not copy.applier.is_trying

@@ -311,7 +311,9 @@ class Applier:
     @property
     def is_trying(self) -> bool:
         """Whether commands are tried alone, or wait for that. They would get the blame for streams and passed calls."""
-        return self.majority.rulings.is_deciding or self.applied < self.alone_until or self.until != FOR_EVER
+        rulings = self.majority.rulings
+        has_suspects = self.applied < self.alone_until and not rulings.undecided  # those wait for the operator, too
+        return rulings.is_deciding or has_suspects or self.until != FOR_EVER
 
     @property
     def last_sent(self) -> Index:

@@ -307,7 +307,12 @@ class Rulings:
     def report(self, index: Index, cause: Cause, parts: dict[str, bytes] | None = None) -> None:
         """Commit this replica about a command that is not agreed, if it knows how it answered that.
 
-        One that this copy has answered before, and fails at now, gets no report: it stays a suspect until it is agreed.
+        its ledger has    and it fails at the command now             and answers are split (`cause` is "differs")
+        no answer         it reports NEVER                            -
+        an answer         no report: a suspect until it is agreed     it reports that answer
+        UNKNOWN           `_cannot_report`                            `_split`
+
+        A report says that there was no other answer. If an earlier life may have given one, it is `_cannot_report`.
         """
         answer = self._agreement.given(index) or NEVER  # so far only "none known": a promise if it `remembers`
         if index <= self._agreement.agreed or index in self._mine:
