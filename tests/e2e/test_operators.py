@@ -19,6 +19,7 @@ pytestmark = pytest.mark.slow
 
 ITEMS = (sys.executable, str(Path(__file__).parent / "apps" / "items.py"))
 SLOW = (sys.executable, str(Path(__file__).parent / "apps" / "slow.py"))
+NO_EXPORT = (sys.executable, "-m", "http.server", "--bind", "127.0.0.1", "{port}")
 DIRECTORY = ("--state", "directory")
 
 
@@ -99,6 +100,15 @@ def test_no_write_waits_for_the_replay_of_a_newcomer(clusters: Clusters) -> None
     with Client(cluster.replica("r1").admin_url) as admin:
         eventually(lambda: admin.ask("GET", "/members").body.count(b'"voter"') == 2, 60, "r2 votes")
     assert [answer.body for answer in cluster.ask_apps("/")] == [b"%d" % writes] * 2
+
+
+@pytest.mark.parametrize(("options", "warns"), [(DIRECTORY, False), (("--snapshot", "http"), True)])
+def test_stop_warns_if_the_last_snapshot_fails(clusters: Clusters, options: tuple[str, ...], warns: bool) -> None:
+    cluster = clusters.start((*ITEMS, "items") if options == DIRECTORY else NO_EXPORT, *options)
+    post(cluster, "one")
+    stop = [sys.executable, "-m", "outlive", "stop", "--data-dir", str(cluster.data_dir)]
+    said = subprocess.run(stop, capture_output=True, text=True, check=True, timeout=60).stderr
+    assert ("no last snapshot was taken" in said) == warns, said
 
 
 def test_a_deploy_that_never_came_up_needs_no_last_snapshot(clusters: Clusters) -> None:

@@ -227,6 +227,8 @@ async def test_two_who_retry_one_letter_have_it_executed_once(desk: Desk) -> Non
     assert {one["letter"] for one in logs if one["event"] == "dead letter retried"} == {index}
     assert {status for status, _ in answers} <= {200, 409}
     assert desk.tiny.bodies() == [POISON.body]
+    status, gone = await desk.ask(f"GET /deadletters/{index}")
+    assert (status, f"{index} was retried" in gone["title"], gone["hint"]) == (404, True, "its answer had status 200")
 
 
 async def test_writes_go_on_once_the_letter_is_dropped_that_stands_for_a_difference(desk: Desk) -> None:

@@ -52,7 +52,8 @@ from outlive.strict_toml import Sourced
 
 RUN_START_SECONDS_MAX = 330.0
 """How long `stop` waits for a run that is starting: a little more than its cross-check may take."""
-NO_LAST_SNAPSHOT = "writes are refused, so no last snapshot is taken - before a deploy, run again and drop the letter"
+HALTED_AT_STOP = "writes are refused, so no last snapshot is taken - before a deploy, run again and drop the letter"
+NO_LAST_SNAPSHOT = "no last snapshot was taken, and a deploy needs one - no write is lost; `outlive logs` says why"
 
 Consensus = Annotated[
     Literal["paxos", "raft"] | None, setting("consensus", "Consensus protocol.", "Cluster", "--consensus")
@@ -186,7 +187,7 @@ def run(
     ] = None,
     pipeline: Annotated[int | None, setting("pipeline", "Requests sent ahead of their answers.", "Cluster")] = None,
     copy: Annotated[bool | None, setting("copy", "Copy the project even if it is large.", "Cluster")] = None,
-    fresh: Annotated[bool, typer.Option("--fresh", help="Drop the log and state of earlier runs here first.")] = False,
+    fresh: Annotated[bool, typer.Option("--fresh", help="Drop earlier runs' log and state; before-N stays.")] = False,
     keep_log: Annotated[bool, typer.Option("--keep-log", help="Have a changed service execute the old log.")] = False,
     trust: Annotated[Trust | None, typer.Option(help="Go by the log, or by a snapshot that differs from it.")] = None,
     answers: Answers = None,
@@ -314,15 +315,23 @@ def stop(
     if view.snapshots_may_lack_state(rows):
         what = f"the copies may hold state that no snapshot has - {directory.path}"
         raise Misuse(what, f"a stop would lose it: read {LACKS_STATE_PAGE}, then add --force")
-    if any(row.get("blocking_letter") and row.get("snapshots") for row in rows):
-        print(f"warning: {NO_LAST_SNAPSHOT}", file=sys.stderr)
     ask(info, "/stop", "POST")
     deadline = time.monotonic() + limits.DRAIN_SECONDS_MAX + 5
     while directory.is_held():
         if time.monotonic() > deadline:
             raise NetworkRefused(f"still draining - pid {info.pid}", "stop again to end it at once")
         time.sleep(0.1)
+    _warn_of_no_last_snapshot(directory, [row for row in rows if row.get("snapshots")])
     print("stopped", file=sys.stderr)
+
+
+def _warn_of_no_last_snapshot(directory: RunDirectory, rows: list[view.Row]) -> None:
+    """Or the operator would learn of it only when the next deploy is refused."""
+    cluster, last = directory.known_cluster(), max((row["confirmed"] for row in rows), default=0)
+    if any(row["blocking_letter"] for row in rows):
+        print(f"warning: {HALTED_AT_STOP}", file=sys.stderr)
+    elif last and cluster and all(one.index < last for replica in directory.stopped(cluster) for one in replica.held()):
+        print(f"warning: {NO_LAST_SNAPSHOT}", file=sys.stderr)
 
 
 def _wait_while_starting(directory: RunDirectory) -> None:

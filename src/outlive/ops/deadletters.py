@@ -42,6 +42,7 @@ from outlive.intercept.connection import Respond
 from outlive.ops.members import JSON
 from outlive.protocols.problems import problem
 from outlive.protocols.requests import Request
+from outlive.replica.desk import request_id_of
 from outlive.replica.halts import Ruling
 from outlive.replica.letters import LACKS_STATE_HINT, OMISSION_HINT, Letter, is_halt, letter
 from outlive.replica.notes import Note, Resume, SetAside
@@ -102,8 +103,18 @@ class DeadLetters:
                 self._answer_later(self._retry(letters[index]), respond)
             case b"POST", [index, "drop"] if index in letters:
                 self._answer_later(self._drop(letters[index], force=query == b"force=true"), respond)
+            case _, [index, *_] if re.fullmatch(r"[0-9]{1,20}", index):
+                respond(self._what_became_of(int(index)), b"", False)
             case _:
                 respond(_NO_SUCH_LETTER, b"", False)
+
+    def _what_became_of(self, index: Index) -> Outcome:
+        """Say that a letter is gone; and whether it was retried, for its client is sent here to learn that."""
+        retry, agreement = self._applier.sessions.find(request_id_of(_key_for(index))), self._applier.majority.agreement
+        if retry is None or retry.index > agreement.confirmed or agreement.was_not_executed(retry.index):
+            return _NO_SUCH_LETTER
+        title = f"Dead letter {index} was retried, and executed as command {retry.index}"
+        return problem(404, "no_such_letter", title, f"its answer had status {retry.outcome.status}")
 
     def _refusal(self, request: Request) -> Outcome | None:
         if request.get(b"origin") is not None:
@@ -216,7 +227,7 @@ class DeadLetters:
 
     async def _submit(self, kept: Letter, refused_at: Index) -> Reply:
         """Have the request executed, once only. Its key lets us ask again while copies are rebuilt because of it."""
-        key = b"\0letter %d" % refused_at
+        key = _key_for(refused_at)
         deadline = self._loop.time() + limits.LETTER_SECONDS_MAX
         reply = await self._submit_once(kept, key, deadline)
         while reply.outcome.status in _IN_A_MOMENT and not reply.index and self._loop.time() < deadline:
@@ -294,6 +305,11 @@ class DeadLetters:
                 told_at = now
             await asyncio.sleep(limits.SWEEP_SECONDS)
         return True
+
+
+def _key_for(refused_at: Index) -> bytes:
+    """Return the Idempotency-Key of a retry. No client can send it."""
+    return b"\0letter %d" % refused_at
 
 
 def _json(document: dict[str, Any]) -> Outcome:

@@ -157,7 +157,7 @@ class RunDirectory:
             lock.close()
             raise IdentityRefused(
                 f"a run is going on there, pid {holder or 'unknown'} - {self.path}",
-                "end it with `outlive stop` first",
+                "end it with `outlive stop` first, with the same --data-dir if you give one",
             ) from error
         lock.truncate(0)
         lock.write(str(os.getpid()).encode())

@@ -197,6 +197,11 @@ class DeskStatistics(NamedTuple):
     """Those still being opened included."""
 
 
+def request_id_of(key: bytes) -> bytes:
+    """Return the id of every request with this Idempotency-Key."""
+    return blake2b(key, digest_size=ID_BYTES).digest()
+
+
 class AnswerDesk:
     """One copy's answer desk. `readiness` says whether the service is up and caught up.
 
@@ -258,7 +263,7 @@ class AnswerDesk:
         `key` is the client's Idempotency-Key, `fingerprint` 16 bytes over the request it may be used for. `deadline` is
         in the event loop's time.
         """
-        request_id = self._world.rng.randbytes(ID_BYTES) if key is None else blake2b(key, digest_size=ID_BYTES).digest()
+        request_id = self._world.rng.randbytes(ID_BYTES) if key is None else request_id_of(key)
         fingerprint = fingerprint if key is not None else b""
         reply = self._refusal() or self._answer_of(request_id, fingerprint) or self._why_not_order(request_id, deadline)
         if reply is not None:
