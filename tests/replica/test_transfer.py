@@ -517,7 +517,7 @@ async def test_a_transfer_goes_on_after_the_receivers_death(cluster: Cluster) ->
     assert again.transfer.statistics().fetched == {ONE: 21}
 
 
-async def test_a_transfer_waits_while_nobody_is_there_and_goes_on(cluster: Cluster) -> None:
+async def test_a_transfer_ends_while_nobody_is_there_and_goes_on_later(cluster: Cluster) -> None:
     cut = [True]
     cluster.mesh.bend = lambda sender, receiver, payload: (
         None if cut[0] and isinstance(CODEC.decode(payload), ChunkData) else payload
@@ -529,7 +529,7 @@ async def test_a_transfer_waits_while_nobody_is_there_and_goes_on(cluster: Clust
     late.transfer.want(9)
     await until(lambda: late.transfer.statistics().fetching == 9)
     await cluster.stop(1)
-    await until(lambda: late.transfer.live() == {})
+    await until(lambda: not late.transfer.statistics().fetching)
     cut[0] = False
     cluster.start(1, run=False).run_transfer()
     await until(lambda: late.store.held)

@@ -164,5 +164,5 @@ class Downloader:
 
     def _wait_no_longer(self, requests: ChunkRequests) -> None:
         requests.expire(self._loop.time())
-        if (offers := self._offers()) and requests.hopeless(offers.keys()):
-            raise Misbehaviour("no peer has what is left of the snapshot")
+        if requests.hopeless(self._offers().keys()):  # also if none is heard: all may have been removed
+            raise Misbehaviour("no peer that is up has what is left of the snapshot")
