@@ -347,6 +347,9 @@ def test_nothing_leaves_unchecked_if_nobody_can_tell_the_answers(crowd: Crowd, m
     one.rebuild(300)
     crowd.execute()
     assert (one.agreement.gap_end(), one.agreement.confirmed) == (0, 400)
+    with capture_logs() as logs:
+        one.loop.happen(partial(one.agreement.restart, 0))
+    assert [(line["first"], line["last"]) for line in logs] == [(1, 300)], "only a last resort, and not in silence"
 
 
 def test_those_who_know_as_little_can_not_help(monkeypatch: pytest.MonkeyPatch) -> None:

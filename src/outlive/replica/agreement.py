@@ -79,6 +79,7 @@ from outlive.types import Index, ReplicaId
 log = structlog.get_logger(room="replica")
 
 FAILS_AGAIN = "a request fails here, and the other copies have forgotten whether it succeeded there"
+UNCHECKED = "the service executes commands whose agreed answers are not known here, since no later snapshot suits it"
 
 
 class Agreement:
@@ -174,6 +175,8 @@ class Agreement:
         self.omissions.restart(index)
         if index > self.agreed:
             self._skip(index)  # no snapshot is kept before a majority stands behind it
+        elif index < self._ledger.first - 1:
+            log.warning(UNCHECKED, first=index + 1, last=self._ledger.first - 1, hint="compare it with a peer's state")
         self._step()
 
     def record(self, index: Index, digest: bytes, *, more: bool) -> None:
