@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from structlog.testing import capture_logs
+from tests.replica.crowd import Crowd
 from tests.replica.parts import no_room
 
 from outlive.errors import StorageBroken
@@ -347,3 +348,19 @@ def test_a_rescue_says_that_it_drops_a_damaged_file(file: Path) -> None:
     assert opened(file).last == 0
     assert marks == [1]
     assert [line["why"].startswith("damaged") for line in said] == [True]
+
+
+def test_an_answer_that_peers_have_agreed_on_first_is_on_file_before_it_leaves() -> None:
+    """Else a rescue of this replica would execute a command that its client has seen fail."""
+    with Crowd() as crowd:
+        crowd.order(2)
+        *quick, late = crowd.copies.values()
+        late.known = 2
+        crowd.pass_time(0.01)
+        for copy in quick:
+            copy.execute()
+        crowd.pass_time(0.003)
+        late.execute()
+        assert late.agreement.may_leave == 2
+        late.restart()
+        assert late.agreement.agreed == 2

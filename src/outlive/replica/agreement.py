@@ -34,7 +34,7 @@ These indices say how far things are. Always confirmed <= agreed <= ledger.last.
                   the answer to a write may also wait for a retrial or an operator (`Majority.may_answer`)
 
 A message starts no later than what is not agreed yet. So it can be understood by itself, whichever others are lost,
-repeated or late. What a copy answered after a wrong answer rests on that, and does not count.
+repeated or late. What a copy answered after a wrong answer rests on that, and does not count once that is known.
 """
 
 from __future__ import annotations
@@ -209,6 +209,8 @@ class Agreement:
             self._found_wrong(WrongAnswer(index, digest, kept))
         else:
             self._note_answer(index, digest, kept)
+            if not (self._closed or self._ledger.failure):  # a replay would try the whole file at each command
+                self._ledger.write_agreed(self.agreed)  # the peers were quicker, so the answer may leave at once
 
     def _use_up_retry(self, index: Index, digest: bytes) -> bool:
         """Count a 5xx at a command whose answer most copies have forgotten. Return True if it is the first one here.
@@ -574,7 +576,9 @@ class Agreement:
     def _skip(self, index: Index) -> None:
         """Take everything up to `index` as agreed, though it is not known what the answers were.
 
-        Should this copy execute it again, from an older snapshot, it is not held to anything there.
+        Should this copy execute it again, from an older snapshot, it is not held to anything there. Its later answers
+        stand, though they may rest on a wrong one: a peer that is away may have counted them. If it can't repeat them,
+        it takes the other copies, or an operator, to go on.
         """
         self.agreed = index
         self._ledger.forget(index)

@@ -4,6 +4,9 @@ Every replica tells the others about once a second how far it is and what snapsh
 snapshot, or would be back sooner by one than by executing what it has missed, fetches one (`download`), and offers it
 in turn. All fetch the one that a drill has just proven, since they may cut their logs nowhere else.
 
+A peer offers its newest snapshot and its *trusted* one: the newest that a drill has *proven*, or else the one where its
+log starts (`storage/snapshots.py` has a table of these words).
+
 It takes the newest that a drill has proven. A later one is a single copy's word: if that copy has parted, two of three
 would be wrong. Such a one is taken only if nothing else reaches far enough. A drill *borrows* one to compare it: that
 never enters the store, so this copy can't start from it.
