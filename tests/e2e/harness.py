@@ -300,6 +300,11 @@ class Cluster:
                     found.append(process)
         return found
 
+    def stop_by_command(self) -> bytes:
+        """Run `outlive stop`, and return what it said."""
+        stop = (sys.executable, "-m", "outlive", "stop", "--data-dir", self.data_dir)
+        return subprocess.run(stop, capture_output=True, check=True, timeout=60).stderr
+
     def stop(self) -> int:
         """Have it drain, end what is left, and return the exit code."""
         with suppress(ProcessLookupError):

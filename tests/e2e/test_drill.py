@@ -129,7 +129,7 @@ def test_a_service_that_refuses_its_snapshot_keeps_its_log_and_starts_from_it(cl
     found = statuses(noted.cluster)
     assert all(one["log_kept"] for one in found), "a real restore has failed"
     assert all("413" in one["log_kept_why"] for one in found)
-    noted.cluster.stop()
+    assert b"a deploy may be refused: PUT /snapshot is answered with 413" in noted.cluster.stop_by_command()
     deployed = Cluster((*NOTES, *STRICT, "--ids"), noted.cluster.directory, *SNAPSHOTS)
     clusters.started.append(deployed)
     assert deployed.process.wait(30) == 3, "the log would be dropped, and nothing could start"
@@ -165,8 +165,7 @@ def test_chance_that_no_answer_shows_is_found_in_the_state_and_no_write_follows(
     eventually(lambda: not any(one["log_kept"] for one in statuses(noted.cluster)), 20, "the parting is forgotten")
     noted.cluster.wait_ready()
     noted.until_refused()
-    stop = (sys.executable, "-m", "outlive", "stop", "--data-dir", noted.cluster.data_dir)
-    assert b"no last snapshot is taken" in subprocess.run(stop, capture_output=True, check=True, timeout=60).stderr
+    assert b"no last snapshot is taken" in noted.cluster.stop_by_command()
 
 
 def test_a_copy_that_a_drill_finds_changed_answers_no_reads_though_it_is_the_oldest(clusters: Clusters) -> None:

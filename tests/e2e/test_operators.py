@@ -106,9 +106,8 @@ def test_no_write_waits_for_the_replay_of_a_newcomer(clusters: Clusters) -> None
 def test_stop_warns_if_the_last_snapshot_fails(clusters: Clusters, options: tuple[str, ...], warns: bool) -> None:
     cluster = clusters.start((*ITEMS, "items") if options == DIRECTORY else NO_EXPORT, *options)
     post(cluster, "one")
-    stop = [sys.executable, "-m", "outlive", "stop", "--data-dir", str(cluster.data_dir)]
-    said = subprocess.run(stop, capture_output=True, text=True, check=True, timeout=60).stderr
-    assert ("no last snapshot was taken" in said) == warns, said
+    said = cluster.stop_by_command()
+    assert (b"no last snapshot was taken" in said) == warns, said
 
 
 def test_a_deploy_that_never_came_up_needs_no_last_snapshot(clusters: Clusters) -> None:

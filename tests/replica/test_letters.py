@@ -48,6 +48,7 @@ def test_the_sender_is_told_why_and_never_to_send_it_again(cause: Cause, why: st
     [
         ("Set-Cookie, body", "random session ids"),
         ("body", "clocks, random numbers or ids"),
+        ("a header field (among ETag)", "changed code, or else a clock"),
         ("status", "a fault"),
         ("status 200, not 401", "state that a snapshot"),
     ],

@@ -321,17 +321,19 @@ def stop(
         if time.monotonic() > deadline:
             raise NetworkRefused(f"still draining - pid {info.pid}", "stop again to end it at once")
         time.sleep(0.1)
-    _warn_of_no_last_snapshot(directory, [row for row in rows if row.get("snapshots")])
+    _warn_before_deploy(directory, [row for row in rows if row.get("snapshots")])
     print("stopped", file=sys.stderr)
 
 
-def _warn_of_no_last_snapshot(directory: RunDirectory, rows: list[view.Row]) -> None:
-    """Or the operator would learn of it only when the next deploy is refused."""
+def _warn_before_deploy(directory: RunDirectory, rows: list[view.Row]) -> None:
+    """Say if there is no sound last snapshot, or the operator would learn it only when a deploy is refused."""
     cluster, last = directory.known_cluster(), max((row["confirmed"] for row in rows), default=0)
     if any(row["blocking_letter"] for row in rows):
         print(f"warning: {HALTED_AT_STOP}", file=sys.stderr)
     elif last and cluster and all(one.index < last for replica in directory.stopped(cluster) for one in replica.held()):
         print(f"warning: {NO_LAST_SNAPSHOT}", file=sys.stderr)
+    elif why := next(filter(None, (row["log_kept_why"] for row in rows)), ""):
+        print(f"warning: a restore or its drill has failed, so a deploy may be refused: {why}", file=sys.stderr)
 
 
 def _wait_while_starting(directory: RunDirectory) -> None:

@@ -64,7 +64,8 @@ UNKNOWN_VERSION = (
 )
 LOG_NOT_CHECKED = "this version could not be checked against the log: %s - see that it stores old writes as before"
 ONLY_ANSWERS = (
-    "there is no snapshot, so only this version's answers to old writes are checked - see that it stores them as before"
+    "there is no snapshot, so this version is not tried first: if it answers an old write otherwise, clients are"
+    " refused until you go back - what it stores is not compared, so see to that yourself"
 )
 GONE_HINT = (
     "mount its disk; if that is lost, first run the last version, and `outlive members remove %s`; if most are lost,"

@@ -115,6 +115,8 @@ def _way_out(halt: Letter) -> str:
     likely = _LIKELY.get(halt.differing.split(",")[0].lower(), "clocks, random numbers or ids made by each copy")
     if halt.differing.startswith("status "):  # "status 200, not 401": a copy differs from what was agreed
         likely = "changed code, state that a snapshot lacks, a clock, or a fault (see the logs)"
+    elif halt.differing.startswith(("the body", "a header field")):  # the same, and all copies may do so alike
+        likely = "changed code, or else a clock, random numbers or ids"
     causes = f"the likely cause is {likely}; " if halt.head else ""  # why tells it
     is_no_field = halt.differing.startswith("status") or halt.differing in ("body", "the body")
     cure = "mend it" if is_no_field else "mend it or ignore the field"
