@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import shutil
+import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
@@ -203,6 +205,24 @@ def test_a_working_directory_gets_new_hidden_files_unless_the_service_has_writte
         place.prepare()
     assert [(home / "place" / ".output" / "app").read_text() for home in homes] == ["newer", "old"]
     assert (tmp_path / "r2" / "place" / "db").exists()
+
+
+POWER_CUT = """
+truncate -s 16M image; mkfs.ext4 -q image; mkdir disk; mount -o loop image disk
+mkdir disk/draft; echo code > disk/draft/app; "$0" -c "$1"
+umount disk; mount -o loop image disk; cat disk/project/app; umount disk
+"""
+REPLACE_AND_CUT = """
+import fcntl, os, pathlib, struct, outlive.ops.version as version
+version.replace_project(pathlib.Path("disk/project"), pathlib.Path("disk/draft"), [])
+fcntl.ioctl(os.open("disk", os.O_RDONLY), 0x8004587D, struct.pack("I", 2))  # EXT4_IOC_SHUTDOWN, and flush nothing
+"""
+
+
+@pytest.mark.slow
+def test_the_copy_of_the_project_outlasts_a_power_cut(tmp_path: Path) -> None:
+    command = ("unshare", "--mount", "sh", "-ec", POWER_CUT, sys.executable, REPLACE_AND_CUT)
+    assert subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE, check=True, timeout=60).stdout == b"code\n"
 
 
 def test_hidden_files_are_named_if_their_contents_have_changed(tmp_path: Path) -> None:

@@ -403,8 +403,10 @@ def replace_project(project: Path, draft: Path, homes: Iterable[Path]) -> str:
     for place in (home / "place" for home in homes):
         if touched and place.exists() and not Place(place, project).strays():
             discard_tree(place)
+    sync_file_system(draft)  # the next run's cross-check starts the service from it, also after a power cut
     discard_tree(project)
     draft.rename(project)
+    fsync_path(project.parent)
     return as_text(_listed(changed))
 
 
