@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from structlog.testing import capture_logs
+from tests.replica.crowd import Crowd, answer
 
+from outlive import limits
 from outlive.errors import Misbehaviour
 from outlive.replica.answers import DIGEST_BYTES, NOT_EXECUTED, SAID_503, UNKNOWN, Ledger
 from outlive.replica.peers import CODEC, Answers, Peer, Peers, decoded
@@ -54,3 +57,19 @@ def test_an_answer_is_awaited_only_if_somebody_may_have_it() -> None:
     assert [peers.may_tell(1, voters) for voters in (1, 3)] == [False, True]
     peers[ReplicaId(2)] = Peer(Answers(2, TWO, 2, 2, 0, KIND), 0.0, same_kind=True)
     assert [peers.may_tell(index, 3) for index in (1, 2, 3)] == [False, True, False]
+
+
+def test_fields_are_compared_again_once_the_peer_that_ignores_others_is_gone() -> None:
+    with Crowd() as crowd, capture_logs() as logs:
+        one, two, odd = crowd.copies.values()
+        odd.kind = b"l" * 16
+        odd.restart()
+        crowd.pass_time(1)
+        assert sorted(line["peer"] for line in logs) == [1, 2, 3, 3], "each says it once of each"
+        crowd.away = {odd.me}
+        crowd.pass_time(limits.PEER_AWAY_SECONDS + 1)
+        crowd.order(1)
+        for copy, fields in ((one, b"\1" * 6), (two, b"\2" * 6)):
+            copy.give(answer(1)[:2] + fields + answer(1)[8:])
+        crowd.pass_time()
+        assert (one.agreement.agreed, two.agreement.agreed) == (0, 0)

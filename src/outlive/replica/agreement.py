@@ -79,6 +79,7 @@ from outlive.types import Index, ReplicaId
 log = structlog.get_logger(room="replica")
 
 FAILS_AGAIN = "a request fails here, and the other copies have forgotten whether it succeeded there"
+OTHER_FIELDS = "a peer ignores other header fields, so none are compared while it is up"
 UNCHECKED = "the service executes commands whose agreed answers are not known here, since no later snapshot suits it"
 
 
@@ -187,7 +188,8 @@ class Agreement:
         executed it    anything, but it is set aside       the copy is wrong
         passed it by   an answer that is not agreed        the ledger is cut there: it was set aside since
         anything       nothing, or what this `completes`   the answer is kept and told; `_adopt` compares it later
-        anything       anything else                       the copy is wrong, unless they match (see `_use_up_retry`)
+        anything       another answer                      the copy is wrong (see `_use_up_retry`, too)
+        anything       the same answer                     the file is brought up to date, and the answer may leave
         """
         assert index == self.executed + 1, (index, self.executed)
         self.executed = index
@@ -364,6 +366,8 @@ class Agreement:
 
     def _on_answers(self, sender: ReplicaId, message: Answers) -> None:
         same_kind = message.kind == self._ledger.kind
+        if not (same_kind or self._peers.is_of_other_kind(sender)):
+            log.warning(OTHER_FIELDS, peer=sender, hint="give all replicas the same `ignored_fields`")
         known, peer = self._peers.get(sender), Peer(message, self._loop.time(), same_kind=same_kind)
         self._peers[sender] = peer
         peer.has_other_log = has_other_log(message, self._ledger, self.agreed, known)
@@ -463,7 +467,7 @@ class Agreement:
         if self._ledger.run(first, first) == UNKNOWN:
             self._join(first)
         told = {voter: self._told_by(voter, first, last) for voter in electorate.voters}
-        if any(voter in self._peers and not self._peers[voter].same_kind for voter in electorate.voters):
+        if any(self._peers.is_of_other_kind(voter) and (told[voter] or self._peers.is_here(voter)) for voter in told):
             told = {voter: without_fields(digests) for voter, digests in told.items()}
         answers = [digests for digests in told.values() if digests]
         digests = told_by_majority(answers, electorate.majority) if len(answers) >= electorate.majority else b""

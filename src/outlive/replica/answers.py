@@ -392,6 +392,7 @@ def first_unheard_error(known: bytes, told: bytes) -> int | None:
 
 
 def _agree(one: bytes, other: bytes) -> bool:
+    """Say whether two digests match. A part that one of them has lost, or was excused from, is not compared."""
     if one == other or UNKNOWN in (one, other):
         return True
     if _ONLY_STATUS in (one[_STATUS_BYTES:], other[_STATUS_BYTES:]):

@@ -6,7 +6,8 @@ while they are loading, they would agree on the refusals: every write that was a
 Each change is appended to a file before anybody is told, without an fsync: what a process wrote, the kernel has. The
 disk has it about a second later. After a power cut the last changes may be missing: what is there holds, but there may
 have been more. Only a server error waits for the disk, and in state `contract` a 4xx. A replay may not give it again:
-the request would succeed then, and could take the place of a write that was answered later.
+the request would succeed then, and could take the place of a write that was answered later. With
+`answers = "first"`, a client may hear an answer before any of this.
 
 Any other loss is damage, and the replica stays away. Together with one that was behind, it would agree on new answers.
 To tell the two apart, the head says how long the file is, and how much of that was synced. It lies within one sector,

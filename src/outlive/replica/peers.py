@@ -143,6 +143,10 @@ class Peers(dict[ReplicaId, Peer]):
         heard_at = self[replica].heard_at if replica in self else self._began_at
         return replica == self._me or self._clock() - heard_at < limits.PEER_AWAY_SECONDS
 
+    def is_of_other_kind(self, replica: ReplicaId) -> bool:
+        """Say whether a replica left out other fields than this one when it was last heard."""
+        return replica in self and not self[replica].same_kind
+
     def here(self) -> list[Peer]:
         """Return those that were heard lately."""
         return [peer for replica, peer in self.items() if self.is_here(replica)]
