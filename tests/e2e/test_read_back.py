@@ -39,6 +39,15 @@ app.get("/snapshot")(lambda: {})
 app.put("/snapshot")(lambda: {}["format"])
 uvicorn.run(app, port=int(os.environ["PORT"]))
 """
+ENDS_AT_A_READ = """
+import fastapi, os, sys, uvicorn
+app = fastapi.FastAPI()
+app.post("/notes")(lambda: {})
+app.get("/snapshot")(lambda: {})
+app.put("/snapshot")(lambda: {})
+app.get("/notes")(lambda: [] if not os.path.exists(sys.argv[1]) else os.remove(sys.argv[1]) or os._exit(1))
+uvicorn.run(app, port=int(os.environ["PORT"]))
+"""
 
 
 def restarted(clusters: Clusters, command: list[str], *options: str, then: tuple[str, ...] = ()) -> Cluster:
@@ -66,6 +75,22 @@ def test_a_restore_that_forgets_loses_nothing(clusters: Clusters) -> None:
     cluster = restarted(clusters, [*NOTES, "--forget"], "--snapshot", "http")
     assert [answer.body for answer in cluster.ask_apps("/notes")] == [b'[{"text": "running"}]'] * 3
     assert "a start from a snapshot changes /0/text" in cluster.log()
+
+
+def test_a_death_during_the_sample_reads_is_not_held_against_the_snapshot(clusters: Clusters, tmp_path: Path) -> None:
+    once = tmp_path / "end once"
+    command, options = [sys.executable, "-c", ENDS_AT_A_READ, str(once)], ("--snapshot", "http", "--replicas", "1")
+    cluster = clusters.start(command, *options)
+    with Client(cluster.urls()[0]) as client:
+        assert [client.ask(method, "/notes").status for method in ("POST", "GET")] == [200, 200]
+    assert cluster.stop() == 0
+    cluster = clusters.start(command, *options)
+    once.touch()
+    psutil.Process(cluster.status().replicas[0].app_pid).kill()
+    eventually(lambda: "is tried once more" in cluster.log(), 20, "the check has broken off")
+    cluster.wait_ready()
+    with Client(cluster.status().replicas[0].admin_url) as admin:
+        assert json.loads(admin.ask("GET", "/status").body)["log_kept_why"] == ""
 
 
 def test_a_service_gets_to_say_why_its_restore_has_failed(clusters: Clusters) -> None:

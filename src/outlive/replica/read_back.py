@@ -30,7 +30,7 @@ from outlive.replica.drivers import PiecesReader, StateDriver
 from outlive.replica.letters import MISSING_STATE
 from outlive.replica.misread import KeptMisread, Misread
 from outlive.replica.restore import Doubt
-from outlive.replica.samples import ANSWER, Samples
+from outlive.replica.samples import ANSWER, NO_ANSWER, Samples
 from outlive.replica.stand_in import StandIn, take_state
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 
@@ -72,6 +72,9 @@ class ReadBack(NamedTuple):
         if report.result != "passed":  # a field that was added looks harmless, and may stand for what is lost
             why = f"a start from a snapshot changes {read}; {report.why}" if read else report.why
             return Doubt(why, certain=False, lacking=lacking)
+        if read and read.at == NO_ANSWER:
+            why = f"unless somebody has ended the service, {not_taken_back(read).why}"
+            return Doubt(why, certain=False, lacking=lacking, unread=True)
         if read:
             report = not_taken_back(read)
         report = self.review(report, snapshot)
