@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import os
-import socket
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from outlive.files.strays import LeftFiles, open_addresses, strays
+from outlive.files.strays import LeftFiles, strays
 
 
 def test_files_elsewhere_are_found_if_they_may_hold_state(tmp_path: Path) -> None:
@@ -24,20 +23,6 @@ def test_files_elsewhere_are_found_if_they_may_hold_state(tmp_path: Path) -> Non
         found = strays([os.getpid(), 1 << 30], home / "work")
     assert {name for name in found if name.startswith(str(home))} == {str(home / "state.db")}
     assert passing.name not in found
-
-
-def test_addresses_are_found_that_others_may_reach() -> None:
-    with ExitStack() as sockets:
-        ports = {}
-        for host in ("127.0.0.1", "::ffff:127.0.0.1", "0.0.0.0"):
-            server = sockets.enter_context(socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET))
-            server.bind((host, 0))
-            server.listen()
-            ports[host] = str(server.getsockname()[1])
-        found = open_addresses([os.getpid(), 1 << 30])
-    assert {host: port for host, port in ports.items() if any(one.endswith(f":{port}") for one in found)} == {
-        "0.0.0.0": ports["0.0.0.0"]
-    }
 
 
 def test_a_working_copy_may_be_known_by_another_path(tmp_path: Path) -> None:

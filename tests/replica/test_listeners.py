@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import socket
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import psutil
@@ -15,7 +17,7 @@ from structlog.testing import capture_logs
 from tests.replica.parts import free_address, until
 from tests.replica.test_service import LISTEN, no_descriptors_left, nothing
 
-from outlive.replica.listeners import Lives, listening, siblings, sockets_at
+from outlive.replica.listeners import Lives, listening, open_addresses, siblings, sockets_at
 from outlive.replica.place import Place
 from outlive.replica.processes import processes_of
 from outlive.replica.service import UNWATCHED, ChildService
@@ -383,3 +385,17 @@ async def test_a_server_that_listens_after_its_proxy_is_watched_or_named(tmp_pat
         await until(ending.done)
     finally:
         await service.close()
+
+
+def test_addresses_are_found_that_others_may_reach() -> None:
+    with ExitStack() as sockets:
+        ports = {}
+        for host in ("127.0.0.1", "::ffff:127.0.0.1", "0.0.0.0"):
+            server = sockets.enter_context(socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET))
+            server.bind((host, 0))
+            server.listen()
+            ports[host] = str(server.getsockname()[1])
+        found = open_addresses(listening([os.getpid(), 1 << 30]))
+    assert {host: port for host, port in ports.items() if any(one.endswith(f":{port}") for one in found)} == {
+        "0.0.0.0": ports["0.0.0.0"]
+    }

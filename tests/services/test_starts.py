@@ -166,6 +166,13 @@ def test_several_workers_are_warned_of(services: Services) -> None:
     eventually(lambda: b"several workers" in subprocess.run(status, capture_output=True).stdout, 20, "status says so")
 
 
+def test_a_service_that_other_machines_may_reach_is_warned_of(services: Services) -> None:
+    run = services.start(
+        ("sh", "-c", f"exec {sys.executable} -m http.server $PORT"), project=services.project("bank.py")
+    )
+    eventually(lambda: run.log().count("past this replica") == 3, 5, "each replica says so once")
+
+
 def test_files_above_the_working_directory_are_warned_of(services: Services) -> None:
     """No rebuild resets them, so a replay would write there a second time."""
     command = ("sh", "-c", f"mkdir -p ../uploads && exec {sys.executable} -m http.server $PORT")

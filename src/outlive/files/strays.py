@@ -13,10 +13,9 @@ from pathlib import Path
 
 import structlog
 
-from outlive.addresses import is_loopback, join_address
 from outlive.durable import as_text
 from outlive.files.open_files import descriptors, is_hidden
-from outlive.replica.listeners import UNSEEN, listening
+from outlive.replica.listeners import OPEN_ADDRESS, listening, open_addresses
 from outlive.replica.place import Place
 
 log = structlog.get_logger(room="files")
@@ -26,7 +25,6 @@ PASSING = re.compile("/(tmp|var/tmp|run|dev|proc|sys)/")
 """Matches directories whose contents a service can do without."""
 MADE_ANEW = re.compile(r"(^|/)(te?mp|\.?cache)/|^(\.next|build|dist|obj|target)/|\.pid$")
 """The same within a project."""
-IPV4_MAPPED = "::ffff:"
 NAMED_MAX = 20
 """A service may open a new file for each request."""
 WALK_PAUSE_SECONDS_MIN, WALK_PAUSE_FACTOR = 2.0, 200
@@ -54,13 +52,13 @@ class Warnings:
         if len(self._named) >= NAMED_MAX:
             return
         shown = self._shown and real(self._shown)
-        files, addresses = strays(pids, self._work, shown), open_addresses(pids)
+        files, addresses = strays(pids, self._work, shown), open_addresses(listening(pids))
         new = map(as_text, sorted(files - self._named))
         self.files = [*self.files, *new][:NAMED_MAX]
         for file in sorted(files - self._named):
             log.warning(NOT_REPLICATED, file=file, hint=ELSEWHERE)
         for address in sorted(addresses - self._named):
-            log.warning("clients may come to the service past this replica", address=address, hint=PAST_US)
+            log.warning(OPEN_ADDRESS, address=address, hint=PAST_US)
         if HIDDEN not in self._named and any(map(is_hidden, pids)):
             log.error(HIDDEN, hint="run Outlive as the service's user, or give it the capability SYS_PTRACE")
             self._named.add(HIDDEN)
@@ -137,10 +135,3 @@ def _finds_other(pid: int, work: Path, shown: Path) -> bool:
         return not work.samefile(f"/proc/{pid}/root{shown}")
     except OSError:
         return False
-
-
-def open_addresses(pids: Iterable[int]) -> set[str]:
-    """Return where these processes listen that other machines may reach. Blocks for some milliseconds."""
-    places = set().union(*listening(pids).values()) - {UNSEEN}
-    hosts = ((host.removeprefix(IPV4_MAPPED), port) for host, port in places)
-    return {join_address(host, port) for host, port in hosts if not is_loopback(host)}

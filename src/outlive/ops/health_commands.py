@@ -44,8 +44,9 @@ def status(
     console = view.console(color, talk=False)
     console.print(view.table(answer["replicas"]))
     rows = answer["replicas"]
-    for line in (*view.last_drill(rows), *view.progress(rows), *view.troubles(rows), *view.doubts(rows)):
-        console.print(line, markup=False, soft_wrap=True)
+    for lines in (view.last_drill, view.restarts, view.progress, view.troubles, view.doubts):
+        for line in lines(rows):
+            console.print(line, markup=False, soft_wrap=True)
     if view.snapshots_may_lack_state(rows):
         console.print(LACKS_STATE_HINT, markup=False, soft_wrap=True)
 

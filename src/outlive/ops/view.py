@@ -167,6 +167,12 @@ def progress(rows: Sequence[Row]) -> list[str]:
     return lines + [f"{row['name']} {row['progress']}" for row in rows if row.get("progress")]
 
 
+def restarts(rows: Sequence[Row]) -> list[str]:
+    """Where a service by requests has ended or was rebuilt. Once it is back, nothing else would show that."""
+    counts = [f"{row['name']}: {row['restarts']}" for row in rows if row.get("restarts") and "executes" not in row]
+    return [f"restarts of the service ({', '.join(counts)}): `outlive logs` says why"] if counts else []
+
+
 def last_drill(rows: Sequence[Row]) -> list[str]:
     """How far the snapshots have been tried, if there are drills. One that ended badly is among the `troubles`."""
     drills = [*filter(None, map(_drill, rows))]

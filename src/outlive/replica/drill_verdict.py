@@ -43,7 +43,10 @@ from outlive.replica.stand_in import Replay, StandIn, commands_of
 from outlive.storage.snapshots import Snapshot
 from outlive.types import Index, Outcome
 
-INCOMPLETE = f"{MISSING_STATE}, a read that changes state (give it an ordered route), or copies that had parted before"
+INCOMPLETE = (
+    f"{MISSING_STATE}, a read that changes state (give it an ordered route), or copies that had parted before, as by a"
+    " write to an app port"
+)
 LET_THROUGH = "%s, which got %d at first and succeeds in a replay (a limit has to go by Outlive-Time, and be exported)"
 REPLAYS_MAX = 8 + ONE_BY_ONE_MAX
 MEND = "mend the export or the restore; only if that place holds no state"

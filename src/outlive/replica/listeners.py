@@ -17,11 +17,13 @@ from collections.abc import Collection, Iterable, Mapping
 
 import psutil
 
-from outlive.addresses import Address
+from outlive.addresses import Address, is_loopback, join_address
 
 Listeners = Mapping[int, set[Address]]
 """Where processes listen."""
 UNSEEN: Address = ("", 0)
+OPEN_ADDRESS = "clients may come to the service past this replica"
+_IPV4_MAPPED = "::ffff:"
 LATE_WORKER_SECONDS = 0.25
 """How often a service is looked at for new workers. One that is younger may be a short job, and waits a look."""
 _NODE_WORKER = "NODE_UNIQUE_ID"
@@ -47,6 +49,13 @@ def listening(pids: Iterable[int]) -> dict[int, set[Address]]:
         else:
             found[pid] |= {tuple(one.laddr) for one in connections if one.status == psutil.CONN_LISTEN}
     return {pid: places for pid, places in found.items() if places}
+
+
+def open_addresses(listeners: Listeners) -> set[str]:
+    """Return those of their addresses that other machines may reach."""
+    places = set().union(*listeners.values()) - {UNSEEN}
+    hosts = ((host.removeprefix(_IPV4_MAPPED), port) for host, port in places)
+    return {join_address(host, port) for host, port in hosts if not is_loopback(host)}
 
 
 def sockets_at(port: int, pids: Iterable[int]) -> list[str]:

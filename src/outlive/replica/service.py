@@ -29,6 +29,7 @@ from outlive.errors import Misuse, NetworkRefused
 from outlive.replica.heartbeat import ASK_SECONDS, LOOK_SECONDS, NO_ANSWER, lack, listens
 from outlive.replica.listeners import (
     LATE_WORKER_SECONDS,
+    OPEN_ADDRESS,
     UNSEEN,
     Listeners,
     Lives,
@@ -37,6 +38,7 @@ from outlive.replica.listeners import (
     late_children,
     late_servers,
     listening,
+    open_addresses,
     sockets_at,
 )
 from outlive.replica.place import Place
@@ -46,6 +48,7 @@ from outlive.replica.strangers import Strangers, listening_sockets
 log = structlog.get_logger(room="replica")
 
 NOT_UP = "service does not come up"
+LOOPBACK_ONLY = "have it listen at $HOST: a write that comes this way reaches one copy only, so the copies part"
 ONE_WORKER = "if its state is in memory, run just one: each has its own, so writes are lost"
 UNWATCHED = "a process that may be a worker came after the service was up, and is not watched"
 START_WORKER = "if it holds state in memory, give --ready a path that only the worker answers"
@@ -140,6 +143,8 @@ class ChildService:
         self.restarts = 0
         self.is_proxied = False
         self.several_workers = False
+        self._is_open = False
+        """The operator has been told that it listens where other machines may reach it."""
         self.why_not_up = ""
         self.watches_late_workers = False
         """Some servers start their worker only for the first request, and it holds the state from then on."""
@@ -207,6 +212,9 @@ class ChildService:
         self._strangers = [Strangers(port, self._processes.started) for port in holders]
         self.several_workers, self.why_not_up = False, ""
         self._look_for_several(servers)
+        if self._by_requests and not self._is_open and (addresses := open_addresses(places)):
+            self._is_open = True
+            log.warning(OPEN_ADDRESS, address=min(addresses), hint=LOOPBACK_ONLY)
         self._servers, self._listeners, self.is_proxied = servers, places, bool(behind)
         self._up_at = time.clock_gettime(time.CLOCK_BOOTTIME)
 
