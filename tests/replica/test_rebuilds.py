@@ -161,3 +161,15 @@ async def test_a_failed_request_that_this_replay_left_out_is_named(
     omissions.restart(2)
     rebuilds.judge(differs(4), 0)
     assert (AFTER_AN_OMISSION in rebuilds.judge(differs(4), 1)) is named
+
+
+@pytest.mark.parametrize(("agreed", "named"), [(429, True), (409, False)])
+async def test_a_passing_refusal_of_most_copies_is_named_first(
+    three: Three, rebuilds: Rebuilds, agreed: int, named: bool
+) -> None:
+    for me, status in ((ONE, agreed), (TWO, agreed), (THREE, 200)):
+        three.answer(me, 1, status=status)
+    await until(lambda: three.troubles[THREE])
+    (trouble,) = three.troubles[THREE]
+    rebuilds.judge(trouble, 0)
+    assert ("a limit or a lock" in rebuilds.judge(trouble, 1)) is named

@@ -89,7 +89,7 @@ SAID_503 = (503).to_bytes(2, "big").ljust(DIGEST_BYTES, b"\0")
 """The service answered 503, as most do while they load."""
 
 TRY_LATER = (408, 423, 425, 429)
-"""Refusals that tell of the moment. The others tell of the state."""
+"""Refusals that may pass by themselves. The others tell of the state alone."""
 
 NOISE = ("Date", "Server", "Age", "Server-Timing", "X-Runtime", "X-Response-Time", "X-Process-Time")
 """Fields that tell of the moment or of the process, not of the state. Names that begin with `_OWN` count as such."""
@@ -325,7 +325,7 @@ def is_made_good(failure: bytes, answer: bytes) -> bool:
 def makes_good(agreed: int, ours: int) -> bool:
     """Say whether the `agreed` status is a 5xx, and this copy's is none: a file was locked, a disk full.
 
-    An agreed 4xx is not made good: it tells of the state, not of the moment. Nor does another 5xx make it good, which
+    An agreed 4xx is not made good: even a 429 may tell of the state. Nor does another 5xx make it good, which
     may be this copy's own: left out for that, a command would lack here what it changed at the others before it failed.
     An agreed 503 is the exception. A service that was unavailable did not come as far as the error.
     """

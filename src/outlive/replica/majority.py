@@ -103,6 +103,7 @@ class Trouble(NamedTuple):
     """Short hashes of the answer's parts."""
     time_ms: int = 0
     """Of the request."""
+    agreed_status: int = 0
 
     @property
     def name(self) -> str:
@@ -470,6 +471,7 @@ class Majority:
             # The old statuses after a request that an operator took back are gone, so any difference may be a loss.
             undone=is_undone(agreed, ours, parts) or self.rulings.is_set_aside_note(index),
             parts=parts,
+            agreed_status=status_of(agreed),
         )
         if command is not None:
             trouble = trouble._replace(request=command.head, body=command.body, time_ms=command.time_ms)

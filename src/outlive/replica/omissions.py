@@ -2,8 +2,8 @@
 
 A request may fail for a reason of the moment, such as a locked file, and its client is told so. In a replay the file is
 free, and the request would take effect. So a copy notes each agreed 5xx that goes otherwise in its replay. It is
-rebuilt, and the next replay passes over that command and stands by the agreed failure. A 4xx tells of the state, not of
-the moment, so it is treated like that only if it is excused (`Omissions.note_answer`).
+rebuilt, and the next replay passes over that command and stands by the agreed failure. Any 4xx may tell of the state,
+even a 429. So it is left out only if it is excused (`Omissions.note_answer`); else writes stop if it succeeds now.
 
 Not all of them can be left out at once, for one failure may have come of another:
 

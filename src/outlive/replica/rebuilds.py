@@ -14,7 +14,7 @@ from collections.abc import Callable
 import structlog
 
 from outlive import limits
-from outlive.replica.answers import listed
+from outlive.replica.answers import TRY_LATER, listed
 from outlive.replica.letters import AFTER_A_RESTORE, AFTER_AN_OMISSION
 from outlive.replica.majority import Majority, Trouble
 from outlive.types import Index
@@ -23,6 +23,7 @@ log = structlog.get_logger(room="replica")
 
 UNLESS = ": unless that passes, it becomes a dead letter in a few minutes; if a new version began this, go back"
 LOADING = "; a service that loads needs --ready PATH"
+PASSING_REFUSAL = " (first look for a limit or a lock that goes by the clock, and not by Outlive-Time)"
 EARLIER_START = "its snapshot may lack state, so an earlier start is tried"
 DIFFERENCES_MAX = 3
 """A copy that differs so often in a row, at whichever commands, can't be kept the same. At one command, twice is."""
@@ -96,9 +97,11 @@ class Rebuilds:
         moving = _moving_part(self._last, trouble)
         differing = moving or trouble.why
         by_chance = moving and trouble.at != self._repeated_at
+        if trouble.agreed_status in TRY_LATER:
+            differing += PASSING_REFUSAL  # the causes below stay: a quota or a lock may be state as well
         if 0 < self._majority.first_omission < trouble.at:
             differing += AFTER_AN_OMISSION
-        # A drop that undoes a write takes force anyway.
+        # This phrase has a drop ask for --force. If a write is undone, it does so anyway.
         if self._repeated_at and not by_chance and not trouble.undone and self.was_restored():
             differing += AFTER_A_RESTORE
         log.error("this copy can't be kept the same", index=trouble.at, differing=differing)
