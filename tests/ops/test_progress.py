@@ -39,7 +39,7 @@ async def test_a_fetch_by_a_replica_that_serves_does_not_look_like_a_fault(tmp_p
     transfer._downloader.partial = transfer.store.begin(made(peers, 10).data)
     assert [work.what for serves in (False, True) if (work := work_of(transfer, 7, 0, serves=serves))] == [
         "fetches a snapshot",
-        "serves, and meanwhile fetches a peer's snapshot",
+        "serves, and fetches a snapshot for a routine drill or trim",
     ]
 
 

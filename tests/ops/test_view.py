@@ -137,11 +137,14 @@ def test_checkpoints_that_fail_are_named() -> None:
 
 
 def test_what_a_restored_service_may_lack_is_said_once() -> None:
-    (line,) = view.doubts([READY, READY | {"may_lack": "/orders"}, READY | {"may_lack": "/orders"}])
+    own = READY | {"may_lack": "/orders"}
+    assert view.doubts([READY, own, own])[0].endswith("which this version took itself: /orders")
+    deployed = own | {"migrated": True}
+    (line,) = view.doubts([READY, deployed, deployed])
     assert line.endswith(f"has migrated it: /orders - {view.DEPLOY_HINT}")
     (line,) = view.doubts([READY, READY, READY | {"name": "r3", "may_lack": "/orders"}])
     assert line.endswith("`outlive members replace r3`")
-    (line,) = view.doubts([READY | {"may_lack": "/orders"}, *[READY | {"state": "starting"}] * 2])
+    (line,) = view.doubts([deployed, *[READY | {"state": "starting"}] * 2])
     assert line.endswith(f"has migrated it: /orders - {view.DEPLOY_HINT}"), "it is only the first to be restored"
 
 

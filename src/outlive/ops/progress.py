@@ -40,7 +40,7 @@ def work_of(
     """Return the work that holds a replica up the most. One that `serves` fetches only for a drill, or to trim."""
     if transfer is not None:
         if missing := transfer.statistics().chunks_missing * limits.SNAPSHOT_CHUNK_BYTES / MIB:
-            what = "serves, and meanwhile fetches a peer's snapshot" if serves else "fetches a snapshot"
+            what = "serves, and fetches a snapshot for a routine drill or trim" if serves else "fetches a snapshot"
             return Work(what, "MiB", -missing, missing)
         if written := transfer.store.written:
             expected = max((snapshot.size for snapshot in transfer.store.held), default=0)

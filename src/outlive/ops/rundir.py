@@ -354,7 +354,7 @@ class RunDirectory:
             if found.version != cluster.versions[0].digest:
                 mend = (
                     "an earlier version took those; if the last one has mended the export, run it once more, write"
-                    " once, and end it with `outlive stop`"
+                    " once, and end it with `outlive stop`; to go back to the version before it, add --keep-log"
                 )
             raise IdentityRefused(
                 f"{change}, and the snapshots leave state out: {not_taken_back(found.read).why} - {self.path}",

@@ -71,7 +71,7 @@ _LONG = frozenset({"request", "cause", "host"})
 """Columns that are wrapped where there is no room for all, so that the others stay whole."""
 DEPLOY_HINT = (
     "if those are the changes that you meant, nothing is to be done; if a deploy has lost something, go back before"
-    " more is written: docs/operations.md, A deploy"
+    " more is written: docs/operations.md, A deploy; this stays until a restart from this version's own snapshot"
 )
 UNCLEAR_DRILLS = "the last drills at %s could not tell whether %s has parted: %s - compare their data yourself"
 MIGRATED_HINT = "nothing is to be done if this version migrates it as follows"
@@ -307,10 +307,12 @@ def _may_lack(why: str, rows: Sequence[Row]) -> str:
     """A newcomer may start from the last version's snapshot, long after the others did. Its successor would, too."""
     doubted = [row for row in rows if row.get("may_lack") == why]
     names = [row["name"] for row in doubted]
-    line = f"the state may differ from its snapshot, which is a loss unless a new version has migrated it: {why}"
+    is_deploy = any(row.get("migrated") for row in doubted)
+    unless = "which is a loss unless a new version has migrated it" if is_deploy else "which this version took itself"
+    line = f"the state may differ from its snapshot, {unless}: {why}"
     others = [row for row in rows if row["state"] == "ready" and row not in doubted]  # the rest may yet say so too
     if 2 * len(others) <= len(rows):
-        return f"{line} - {DEPLOY_HINT}"
+        return f"{line} - {DEPLOY_HINT}" if is_deploy else line
     if all(row.get("migrated") for row in doubted) and not any(row.get("migrated") for row in others):
         return f"{', '.join(names)} began with an earlier version's snapshot: {MIGRATED_HINT} - {why}"
     return f"{line} - only at {', '.join(names)}: if the others hold more, `outlive members replace {names[0]}`"
