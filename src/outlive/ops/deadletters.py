@@ -113,7 +113,7 @@ class DeadLetters:
         retry, agreement = self._applier.sessions.find(request_id_of(_key_for(index))), self._applier.majority.agreement
         if retry is None or retry.index > agreement.confirmed or agreement.was_not_executed(retry.index):
             return _NO_SUCH_LETTER
-        title = f"Dead letter {index} was retried, and executed as command {retry.index}"
+        title = f"Dead letter {index} was retried as command {retry.index}"
         return problem(404, "no_such_letter", title, f"its answer had status {retry.outcome.status}")
 
     def _refusal(self, request: Request) -> Outcome | None:
