@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import itertools
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -113,6 +114,21 @@ async def test_the_ledger_on_disk_is_agreed_as_far_as_a_snapshot(copy: Copy) -> 
     await copy.has_snapshot(10)
     ledger = copy.majority.agreement._ledger
     assert KeptLedger(ledger._path, ledger.kind, first_life=False).agreed_at_start == 10
+
+
+async def test_any_number_may_be_skipped_among_commands_that_the_service_does_not_get(copy: Copy) -> None:
+    """Each one used to deepen the stack, since no call to the service lay between them."""
+    depths = set()
+
+    def skip(stretch: int) -> None:
+        depths.add(len(inspect.stack(0)))
+        copy.applier.resume(stretch)
+
+    copy.applier.due, copy.applier.on_quiet = lambda before, after: True, skip
+    copy.ordering.log += [batch_of(command(1)) for _ in range(50)]
+    copy.run()
+    await copy.ready(50)
+    assert 0 < len(depths) < 5
 
 
 async def test_a_checkpoint_waits_for_the_end_of_its_batch(copy: Copy) -> None:

@@ -28,7 +28,7 @@ These indices say how far things are. Always confirmed <= agreed <= ledger.last.
 
     ledger.last   the last answer known here, this copy's own or an agreed one
     agreed        up to here each command has a majority's answer, or is set aside; it never goes back
-    executed      the last command that this copy has answered since its service was started
+    executed      the last command that the present service holds, by its snapshot or since, or has been spared
     confirmed     this copy gave the agreed answers up to here: min(agreed, executed), less if it differs
     may_leave     the same; where answers leave at once, `executed`, less if it differs. Reads go by this;
                   the answer to a write may also wait for a retrial or an operator (`Majority.may_answer`)

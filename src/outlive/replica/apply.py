@@ -2,8 +2,8 @@
 
 The loop is driven by callbacks rather than a coroutine: the next call goes out from within the callback that brought
 the last answer. State that all replicas share (applied index, agreed time, session table, digest) changes only
-from this loop, and is a function of the log and of the service's answers; only when an old outcome is forgotten may
-differ (`Session.weight`). `Rulings.remember` does that for notes.
+from this loop, and is a function of the log and of the service's answers; `sessions` says where its outcomes may
+differ. `Rulings.remember` does that for notes.
 
 At the ends of some batches of commands, told by `due`, the loop stands still with nothing at the service, so that a
 snapshot can be taken; it goes on at `resume`.
@@ -128,6 +128,7 @@ class Applier:
     ) -> None:
         self.on_applied: Callable[[Applied], None] = lambda applied: None
         self.on_quiet: Callable[[int], None] = self.resume
+        self._in_on_quiet = False
         self.due: Callable[[Mark, Mark], bool] = lambda before, after: False
         self.on_progress: Callable[[], None] = lambda: None
         self.on_call_failed: Callable[[CallFailed], None] = lambda failed: None
@@ -261,7 +262,8 @@ class Applier:
         """Go on after a quiet moment, unless that moment is over for other reasons."""
         if stretch == self.stretch:
             self._quiet = False
-            self.advance()
+            if not self._in_on_quiet:  # else `advance` follows anyway, and each such moment would deepen the stack
+                self.advance()
 
     def advance(self) -> None:
         """Apply what there is, as far as the service may have it.
@@ -459,7 +461,9 @@ class Applier:
         quiet = self._quiet = self.running and turn.end is not None and turn.end.quiet
         self.on_applied(Applied(turn.index, command, outcome, replayed))
         if quiet:
-            self.on_quiet(stretch)
+            self._in_on_quiet = True
+            self.on_quiet(stretch)  # it may `resume` at once
+            self._in_on_quiet = False
 
     def _reach(self, end: End | None) -> None:
         if end is not None:
