@@ -64,8 +64,8 @@ UNKNOWN_VERSION = (
 )
 LOG_NOT_CHECKED = "this version could not be checked against the log: %s - see that it stores old writes as before"
 ONLY_ANSWERS = (
-    "there is no snapshot, so this version is not tried first: if it answers an old write otherwise, clients are"
-    " refused until you go back - what it stores is not compared, so see to that yourself"
+    "there is no snapshot, so this version is not tried first: if it answers an old write otherwise, writes or all"
+    " requests are refused, and `outlive status` says the way back - what it stores is not compared, so see to that"
 )
 GONE_HINT = (
     "mount its disk; if that is lost, first run the last version, and `outlive members remove %s`; if most are lost,"

@@ -90,7 +90,7 @@ AFTER_KEEP_LOG = (
 )
 LEFT_OUT = (
     "a replay at %s left out command %d, which had failed: if that changed anything first, even an id counter, later"
-    " writes went otherwise there - first save the data of a copy that has run since before that command, then see"
+    " writes went otherwise there - if a copy has run since before that command, save its data first; then see"
     " docs/mishaps.md"
 )
 ONE_READER = "%s answers all reads meanwhile; to see what another copy holds, ask its app port (`outlive ps`)"
