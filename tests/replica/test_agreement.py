@@ -368,6 +368,9 @@ def test_those_who_know_as_little_can_not_help(monkeypatch: pytest.MonkeyPatch) 
         crowd.away = set()
         crowd.pass_time(5)
         assert [copy.agreement.gap_end() for copy in crowd.copies.values()] == [300, 300, 0, 0, 0]
+        crowd.close_gaps()
+        crowd.execute()
+        assert crowd.agrees
 
 
 def give_two_logs(crowd: Crowd) -> None:

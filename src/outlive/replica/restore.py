@@ -222,7 +222,7 @@ class Restorer:
     @property
     def newest_index(self) -> Index:
         """Of the snapshot that a rebuild would start from; 0 for none."""
-        return next((snapshot.index for snapshot in self._store.held), 0)
+        return self._store.newest_index
 
     def start_early(self, since: Index) -> None:
         """Have the next start be the oldest from index `since` on. Another version may have executed what is before."""

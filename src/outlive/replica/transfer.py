@@ -290,10 +290,6 @@ class Transfer:
         held = self.store.held
         return held[0].slot if held else 0
 
-    def _newest_index(self) -> Index:
-        held = self.store.held
-        return held[0].index if held else 0
-
     def _reached(self) -> Slot:
         return max(self._newest_slot(), self._ordering.status().point)
 
@@ -408,7 +404,7 @@ class Transfer:
         return not (self.store.is_banned(offer.index) or offer.snapshot in self.store.doubted)
 
     def _is_needed(self, offer: Offer) -> bool:
-        spans_answers_gap = self._newest_index() < self.answers_gap_end() <= offer.index
+        spans_answers_gap = self.store.newest_index < self.answers_gap_end() <= offer.index
         return spans_answers_gap or self._newest_slot() < self._needed <= offer.slot
 
     def _closes_gap(self, offer: Offer) -> bool:
@@ -430,7 +426,7 @@ class Transfer:
         return here < offer.slot <= self._ordering.status().point and self._ordering.writable
 
     def _saves_time(self, offer: Offer) -> bool:
-        reached = max(self._newest_index(), self._applied())
+        reached = max(self.store.newest_index, self._applied())
         return offer.slot > self._newest_slot() and self._beats_replay(offer.index, offer.size, reached)
 
     def _beats_replay(self, index: Index, size: int, applied: Index) -> bool:

@@ -308,6 +308,11 @@ class SnapshotStore:
         return tuple(snapshot for snapshot in self._held if snapshot.hash not in self.doubted)
 
     @property
+    def newest_index(self) -> Index:
+        """Of the newest snapshot that is to be used; 0 if there is none."""
+        return next((snapshot.index for snapshot in self.held), 0)
+
+    @property
     def last_index(self) -> Index | None:
         """Of the newest snapshot, even if it is doubted: another version of the service may take it."""
         return self._held[0].index if self._held else None
