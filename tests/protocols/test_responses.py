@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import h11
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from tests.protocols import bytes_of
 
@@ -222,6 +222,19 @@ def test_each_answer_may_follow_interim_ones() -> None:
         assert parser.feed(hints + answer(b"Content-Length: 0")) == Outcome(200, b"", b"")
 
 
+@pytest.mark.parametrize("missing", [1, 5, 16, 17, 20])
+def test_a_short_body_is_not_made_whole_by_a_status_line_that_comes_in_pieces(missing: int) -> None:
+    data = answer(b"Content-Length: %d" % missing) + answer(b"Content-Length: 0")
+    assert outcomes_of([bytes([byte]) for byte in data], 2) == ["refused"]
+
+
+def test_a_body_that_ends_like_the_start_of_a_status_line_waits_for_the_next_answer() -> None:
+    parser = parser_for_all(b"POST", b"POST")
+    assert parser.feed(answer(b"Content-Length: 3", body=b"ETH")) is None
+    assert parser.feed(answer(b"Content-Length: 3", body=b"ETH")) == Outcome(200, b"", b"ETH")
+    assert parser.feed(b"") == Outcome(200, b"", b"ETH")
+
+
 def test_a_short_chunk_is_not_made_whole_by_the_next_answer() -> None:
     head = answer(b"Transfer-Encoding: chunked")
     swallowed = head + b"5\r\nalice"
@@ -387,7 +400,11 @@ def test_however_pipelined_answers_are_cut_each_is_found(
     assert outcomes_of(pieces, len(answers)) == [Outcome(200, b"", body) for body, _ in answers]
 
 
+SHORT_OF_ONE_BYTE = [answer(b"Content-Length: 1"), b"H", b"TTP/1.1 200 OK\r\n\r\n"]
+
+
 @bytes_of.PROPERTY
+@example((b"".join(SHORT_OF_ONE_BYTE), SHORT_OF_ONE_BYTE))
 @given(bytes_of.cut(st.lists(bytes_of.responses(), min_size=2, max_size=4).map(b"".join)))
 def test_however_any_bytes_are_cut_the_outcomes_are_the_same(cut: tuple[bytes, list[bytes]]) -> None:
     data, pieces = cut

@@ -36,8 +36,10 @@ from outlive.types import Outcome
 _STATUS_LINE = rb"HTTP/1\.([01]) ([1-5][0-9][0-9])(?: " + TEXT + rb")?\r\n"
 _HEAD = re.compile(_STATUS_LINE + b"(" + FIELD_LINES + rb")\r\n")
 _GOOD_STATUS_LINE = re.compile(_STATUS_LINE)
-_ANSWER_START = re.compile(rb"HTTP/1\.[01] [1-5][0-9][0-9][^\r\n/]*\r\n")
-"""A status line, as it is looked for in a body. A slash ends a try, or a client could make the search take minutes."""
+_AFTER_THE_H = rb"T T P / 1 \. [01] \x20 [1-5] [0-9] [0-9][^\r\n/]* \r (\n)".split()
+_ANSWER_START = re.compile(b"H" + b"".join(rb"(?:%b|\Z)" % part for part in _AFTER_THE_H))
+"""A status line as it is looked for in a body, or as much of one as has come; group 1 is set if it is whole.
+A slash ends a try, or a client could make the search take minutes."""
 _FIELDS_MAX = 2**31
 """Fields of an answer are bounded by the size of its head alone: Set-Cookie may come often."""
 _HEADS_CACHED = 64
@@ -206,9 +208,8 @@ class ResponseParser:
             if len(buffer) > self._limits.response_body_bytes_max:
                 raise Malformed("the body is too large")
             return None
-        if len(buffer) < self._length:
+        if len(buffer) < self._length or self._check_shifted(buffer, self._length):
             return None
-        self._refuse_if_shifted(buffer, self._length)
         body = bytes(buffer[: self._length])
         del buffer[: self._length]
         return self._complete(status, head, body)
@@ -226,20 +227,23 @@ class ResponseParser:
         if body is None:
             return None
         self._chunks = None
-        self._refuse_if_shifted(body, len(body))
+        self._check_shifted(body, len(body))  # the last chunk has come, so no status line goes on after the body
         return self._complete(status, head, body)
 
-    def _refuse_if_shifted(self, data: bytes | bytearray, body_bytes: int) -> None:
+    def _check_shifted(self, data: bytes | bytearray, body_bytes: int) -> bool:
         """Raise `BadResponse` if the answer may be the next one, or may have run into it. `data` starts with its body.
 
         A handler may end with a 1xx, or send less than it has announced, as for a POST that it takes for a HEAD. Each
         client would then get the next one's answer, from all copies alike.
+        Return whether only further bytes can tell: the body ends with what may be the start of a status line.
         """
         if len(self._methods) == 1:
-            return
-        start = _ANSWER_START.search(data)
-        if (start and start.start() < body_bytes) or self._interim_left < self._limits.interim_responses_max:
+            return False
+        line = _ANSWER_START.search(data)
+        in_body = line is not None and line.start() < body_bytes
+        if (line and in_body and line[1]) or self._interim_left < self._limits.interim_responses_max:
             raise BadResponse("an answer may have ended early, and been made whole by the next one")
+        return in_body
 
     def _complete(self, status: int, head: bytes, body: bytes) -> Outcome:
         self._methods.popleft()
