@@ -134,6 +134,16 @@ async def test_a_service_that_may_be_loading_gets_ever_more_time_but_not_for_eve
     assert is_given_up(three)
 
 
+async def test_a_start_that_was_only_too_early_does_not_use_up_the_one_rebuild(
+    three: Three, rebuilds: Rebuilds
+) -> None:
+    rebuilds.judge(differs(4)._replace(transient=True), 0)
+    rebuilds.judge(differs(4), 1)
+    assert not is_given_up(three)
+    rebuilds.judge(differs(4), 2)
+    assert is_given_up(three)
+
+
 @pytest.mark.parametrize("was_ready", [False, True])
 async def test_a_503_is_believed_after_the_longest_pause_but_not_at_later_starts(
     three: Three, rebuilds: Rebuilds, was_ready: bool

@@ -117,7 +117,7 @@ class Agreement:
         self.agreed = ledger.agreed_at_start
         """Everything up to here has an answer that a majority gave."""
         self.executed: Index = 0
-        """The last command this copy has answered."""
+        """The last command that the present service holds, or has been spared."""
         self._me = me
         self._channel = channel
         self._ahead = ahead
@@ -188,7 +188,7 @@ class Agreement:
         executed it    anything, but it is set aside       the copy is wrong
         passed it by   an answer that is not agreed        the ledger is cut there: it was set aside since
         anything       nothing, or what this `completes`   the answer is kept and told; `_adopt` compares it later
-        anything       another answer                      the copy is wrong (see `_use_up_retry`, too)
+        anything       another answer                      the copy is wrong; `contract`: see `_use_up_retry`
         anything       the same answer                     the file is brought up to date, and the answer may leave
         """
         assert index == self.executed + 1, (index, self.executed)
@@ -207,7 +207,7 @@ class Agreement:
             if self.in_contract_state:
                 self._ledger.write(self.agreed)
             self._flush_soon(more=more)
-        elif not matches(digest, kept) or self._use_up_retry(index, digest):
+        elif not matches(digest, kept) or (self.in_contract_state and self._use_up_retry(index, digest)):
             self._found_wrong(WrongAnswer(index, digest, kept))
         else:
             self._note_answer(index, digest, kept)
@@ -221,7 +221,7 @@ class Agreement:
         and this copy is rebuilt once. A second 5xx is believed.
         """
         forgotten = self._ledger.first <= index and self._ledger.get(index) == UNKNOWN
-        if not (self.in_contract_state and forgotten and any_server_error(digest)) or index in self.excuses:
+        if not (forgotten and any_server_error(digest)) or index in self.excuses:
             return False
         if index in self._failed_once:
             log.warning(FAILS_AGAIN, index=index, hint="see whether the copies are equal")
@@ -528,7 +528,7 @@ class Agreement:
             wrong = first + same
             if self.executed >= wrong:
                 self._found_wrong(WrongAnswer(wrong, Ledger(first, own).get(wrong), self._ledger.get(wrong)))
-            else:
+            else:  # an earlier service gave it; the present one has yet to get there, and `record` compares it then
                 self.on_wrong_past(wrong)
         for peer in self._peers.values():
             peer.hold_to(self._ledger, self.agreed, retries=self.in_contract_state)

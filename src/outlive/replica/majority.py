@@ -1,8 +1,8 @@
 """What the majority says: which answers are agreed, and which commands are set aside.
 
-`notes` reads the log ahead, `agreement` compares answers, `rulings` set aside what can't be executed. Here they are
-connected: for the applier, which executes, for whoever waits until something may leave, and for the recovery, which
-rebuilds a copy that differs.
+Nothing is counted here. `notes` reads the log ahead, `agreement` compares and counts answers, and `rulings` set aside
+what can't be executed. Here they are connected: for the applier, which executes, for whoever waits until something may
+leave, and for the recovery, which rebuilds a copy that differs.
 
 It also sees to what a copy must know after a crash: its `last_call`, and for a `contract` service `recalled` and the
 `wrong_mark`. It writes them around each command; `wrong_mark` lists who else sets that.

@@ -46,7 +46,7 @@ class Rebuilds:
         """Seconds between the next start of the service and its first command."""
         self._failing_since = 0.0
         self._last = Trouble(0, "")
-        """The last difference that counts."""
+        """The last difference for which the copy is to blame."""
         self._in_a_row = 0
         self._repeated_at: Index = 0
         """This command got one wrong answer twice in a row. An earlier start may go wrong otherwise, or elsewhere."""
@@ -86,7 +86,8 @@ class Rebuilds:
     def _is_one_too_many(self, trouble: Trouble) -> bool:
         # During a halt the operator knows already, and each further command would only make one more letter.
         often = self._in_a_row + 1 >= DIFFERENCES_MAX and self._majority.rulings.halting is None
-        return often or trouble.at == self._last.at
+        was_loading = self._last.transient and not trouble.transient  # then this is its first real answer there
+        return often or (trouble.at == self._last.at and not was_loading)
 
     def _goes_back(self, trouble: Trouble) -> bool:
         """An answer that is another one each time goes by chance, whatever the start."""

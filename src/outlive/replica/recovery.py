@@ -2,9 +2,10 @@
 
 One cycle: get a service whose position is known (fresh, restored from a snapshot, or telling its own last index),
 replay the log to it from there, and be ready once it has applied a read barrier that was asked for meanwhile: what the
-cluster answered before is then in it (`_keep_up` has all conditions). When the service dies, hangs, or a call's fate
-can't be told, or a peer's snapshot leads further than the log, the cycle begins again; there is no re-delivery into a
-service of which it is not known how far it got. What such a failure means for the command is up to `failures`.
+cluster answered before is then in it. An open inquest comes first, and `_keep_up` has the other conditions.
+When the service dies, hangs, or a call's fate can't be told, or a peer's snapshot leads further than the log, the cycle
+begins again. Nothing is delivered again into a service of which it is not known how far it got.
+What such a failure means for the command is up to `failures`.
 
 Six parts keep count of cycles that come to nothing:
 

@@ -7,6 +7,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     ordering      a snapshot needed to go on           Transfer
     LogAhead      news in the log                      Applier, which executes as far as that reaches
     Applier       a command applied                    AnswerDesk, which has the client waiting
+    Applier       how far it has got                   Reads, which lets those go that waited for it
     Applier       a call without a proper answer       Failures, for Recovery
     Reads         a silent read, in state `contract`   Failures, by way of Applier
     Applier       the moment for a snapshot            Checkpoints
