@@ -59,4 +59,5 @@ class Ledger(BaseHTTPRequestHandler):
         """Say nothing of each request."""
 
 
-ThreadingHTTPServer(("127.0.0.1", int(os.environ.get("PORT", "3000"))), Ledger).serve_forever()
+address = os.environ.get("HOST", "127.0.0.1"), int(os.environ.get("PORT", "3000"))
+ThreadingHTTPServer(address, Ledger).serve_forever()

@@ -12,7 +12,7 @@ from tests.replica.parts import http, until
 from tests.replica.test_upstream import post
 
 from outlive.protocols.fields import HttpLimits
-from outlive.replica.calls import READ_WITH_HEAD_BYTES, Answer, CallFailed, Connection, Fate, connect
+from outlive.replica.calls import Answer, CallFailed, Connection, Fate, connect
 from outlive.types import Outcome
 
 
@@ -42,7 +42,7 @@ async def test_its_refusal_counts(fields: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("sent", "fate"), [(b"", Fate.RESET), (http(b"half")[:-2], Fate.BROKEN), (b"nonsense\r\n\r\n", Fate.MALFORMED)]
+    ("sent", "fate"), [(b"", Fate.CUT_OFF), (http(b"half")[:-2], Fate.BROKEN), (b"nonsense\r\n\r\n", Fate.MALFORMED)]
 )
 async def test_anything_else_fails_as_if_it_had_been_read_first(sent: bytes, fate: Fate) -> None:
     answer = await answer_before_reset(sent)
@@ -50,8 +50,9 @@ async def test_anything_else_fails_as_if_it_had_been_read_first(sent: bytes, fat
     assert answer.fate is fate
 
 
-async def test_a_reset_that_no_unread_body_explains_is_not_taken_for_a_failure_of_the_handler() -> None:
-    answer = await answer_before_reset(b"", body_bytes=READ_WITH_HEAD_BYTES)
+@pytest.mark.parametrize("body_bytes", [10, 5000])
+async def test_a_reset_is_not_taken_for_a_failure_of_the_handler(body_bytes: int) -> None:
+    answer = await answer_before_reset(b"", body_bytes)
     assert isinstance(answer, CallFailed)
     assert answer.fate is Fate.CUT_OFF
 

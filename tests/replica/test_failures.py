@@ -1,4 +1,4 @@
-"""Whose a reset of the connection was. The other verdicts show in the rebuilds of `test_recovery`."""
+"""What follows from a reset of the connection. The other verdicts show in the rebuilds of `test_recovery`."""
 
 from __future__ import annotations
 
@@ -17,22 +17,22 @@ async def reset(_: Request, writer: asyncio.StreamWriter) -> None:
 
 
 @pytest.mark.parametrize("is_kept", [False, True])
-@pytest.mark.parametrize(
-    ("size", "resets", "statuses", "restarts"),
-    [(10, 1, [200, 200], 1), (5000, 1, [200, 200], 1), (5000, 99, [502, 502], 1)],
-)
-async def test_a_reset_is_a_failure_only_of_a_service_that_does_it_again(
-    size: int, resets: int, statuses: list[int], restarts: int, is_kept: bool
+@pytest.mark.parametrize("size", [10, 5000])
+@pytest.mark.parametrize(("resets", "executed", "set_aside"), [(1, 2, 0), (99, 0, 2)])
+async def test_a_call_that_is_reset_is_tried_again_or_set_aside_and_never_counts_as_failed(
+    size: int, resets: int, executed: int, set_aside: int, is_kept: bool
 ) -> None:
-    copy = Copy()
-    copy.tiny.answer = misbehave_at(copy, b"x" * size, reset, times=resets)
+    """The handler may have succeeded, and later writes would rest on that until a replay leaves it out."""
+    copy, body = Copy(), b"x" * size
+    copy.tiny.answer = misbehave_at(copy, body, reset, times=resets)
     copy.run()
     copy.deliver(*[9] * is_kept)
     for name in (1, 2):
-        copy.ordering.deliver(batch_of(command(name, body=b"x" * size)))
+        copy.ordering.deliver(batch_of(command(name, body=body)))
+    copy.deliver(3)
     try:
-        await copy.ready(2 + is_kept)
-        assert ([one.outcome.status for one in copy.applied[-2:]], copy.process.restarts) == (statuses, restarts)
+        await copy.ready(3 + is_kept)
+        assert (copy.tiny.bodies().count(body), len(copy.applier.sessions.letters)) == (executed, set_aside)
     finally:
         await copy.close()
 

@@ -49,7 +49,6 @@ class Fate(enum.Enum):
     LOST = "the connection ended before an answer began that is surely this call's"
     UNANSWERED = "a new connection was closed soon, in order and without an answer: the handler has raised"
     CUT_OFF = "a timeout or a firewall may have ended a new connection: the handler may have succeeded"
-    RESET = "a new connection was reset after a large body: by a server that left it unread, or from outside"
     BROKEN = "the connection ended in the middle of the answer"
     MALFORMED = "the answer broke the protocol, or a bound"
     SILENT = "no answer within the time allowed"
@@ -364,19 +363,15 @@ class Connection(asyncio.Protocol):
         it was used before                    the server closed it for being idle       LOST
         it has lasted a second                the server's timeout                      CUT_OFF
         closed in order                       the handler raised                        UNANSWERED
-        reset, after a large body             the row above, or the one below           RESET
-        reset otherwise, or aborted by Linux  a firewall, or `ss --kill`                CUT_OFF
+        reset, or aborted by Linux            a firewall, or `ss --kill`                CUT_OFF
 
-        A server that closes as it accepts closes in order if the call is not written yet, and resets if it is.
+        A server also resets a connection itself, if it closes with some of the request unread. That looks the same
+        however often it is tried, so it can't be taken for the handler's failure.
         """
         if self._used:
             return Fate.LOST
-        if self._loop.time() - self._opened_at >= SERVER_TIMEOUT_SECONDS_MIN:
-            return Fate.CUT_OFF
-        if error is None:
-            return Fate.UNANSWERED
-        may_be_unread = self._body_bytes > READ_WITH_HEAD_BYTES and not isinstance(error, ConnectionAbortedError)
-        return Fate.RESET if may_be_unread else Fate.CUT_OFF
+        is_soon = self._loop.time() - self._opened_at < SERVER_TIMEOUT_SECONDS_MIN
+        return Fate.UNANSWERED if is_soon and error is None else Fate.CUT_OFF
 
     def _fail(self, failed: CallFailed) -> None:
         """End the connection, and with it the calls: the first of them as `failed`, any others as LOST."""

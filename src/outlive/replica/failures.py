@@ -15,7 +15,6 @@ A `contract` service may have stored the command before it failed. So `starter` 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Callable
 
 import structlog
@@ -39,7 +38,6 @@ HANG_HINT = "if that lasts, mend what the service waits for, or give it a timeou
 HINT_AFTER_503 = "that was with 503, so it is left out if this goes on"
 HINT_IN_A_SCAN = "command %d had failed then, and went otherwise in this replay; nothing is to be done"
 READS_HINT = 'a read may have held the service up: look for "a read got no answer" in the log'
-DROPS_KEPT = 16
 
 
 class Failures:
@@ -74,10 +72,6 @@ class Failures:
         self._loop = asyncio.get_running_loop()
         self._began_at = 0.0
         """When the present service was started. Work before that kept another process busy."""
-        self._lost_calls: deque[Index] = deque(maxlen=DROPS_KEPT)
-        """The last commands whose fate was RESET, or LOST, as a reset of a kept connection is."""
-        self._resets_itself = False
-        """A later try of one of `_lost_calls` was reset, so the service leaves large bodies unread."""
         self._failed: asyncio.Queue[CallFailed] = asyncio.Queue(maxsize=1)
         applier.on_call_failed = self._failed.put_nowait
 
@@ -123,7 +117,6 @@ class Failures:
         LOST, or one of several           suspect                      tried again on a connection of its own
         CUT_OFF                           suspect                      left out the second time if a 5xx is agreed;
                                                                        else 502, which differs
-        RESET                             as CUT_OFF; as UNANSWERED once a command that was lost before is reset
         UNANSWERED, BROKEN or MALFORMED   502, see `broken_off`        the same, and compared with the agreed one
 
         A SILENT call makes no suspect if the service had missed its signs of life before.
@@ -151,7 +144,7 @@ class Failures:
             if self._applier.in_flight > 1 or failed.fate is Fate.LOST:
                 self._suspect_lost(failed.why)
                 return failed.why
-            if failed.fate in (Fate.CUT_OFF, Fate.RESET) and self._needs_second_try(failed.fate):
+            if failed.fate is Fate.CUT_OFF and self._needs_second_try():
                 self._suspect_cut_off()
                 return failed.why
             # The service got just this call, and lives. So that is its answer.
@@ -178,7 +171,6 @@ class Failures:
 
     def _suspect_lost(self, why: str) -> None:
         """The calls of a living service may have been executed or not. Alone on a rebuilt one it will show."""
-        self._lost_calls.append(self._applier.current_index)
         self._distrust_index()
         self._suspect("ended")  # a lost connection counts as that, too
         if not (self._lane.single_use or self._lane.has_just_woken):
@@ -186,17 +178,10 @@ class Failures:
             self._lane.single_use = True  # so that the failure of a connection is that of its call
             self.on_single_use()
 
-    def _needs_second_try(self, fate: Fate) -> bool:
-        """Say whether a call that was cut off or reset is tried again, since a 502 may be false. Notes each reset."""
+    def _needs_second_try(self) -> bool:
+        """Say whether a 502 for a call that was cut off could stand. One that differs has the copy rebuilt anyway."""
         agreement, index = self._majority.agreement, self._applier.current_index
-        if index <= agreement.agreed and not agreement.has_server_error(index):
-            return False  # a 502 differs from the agreed answer, so this copy is rebuilt anyway
-        if fate is Fate.CUT_OFF:
-            return True
-        # Only a second try tells whose a reset was. It is learnt once, or each large request could cost a rebuild.
-        self._resets_itself |= index in self._lost_calls
-        self._lost_calls.append(index)
-        return not self._resets_itself
+        return index > agreement.agreed or agreement.has_server_error(index)
 
     def _suspect_cut_off(self) -> None:
         """The handler may have succeeded. As a failure it would keep its effect here, and lose it in a replay."""
