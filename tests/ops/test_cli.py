@@ -26,7 +26,7 @@ from outlive.ops.rundir import RunDirectory
         (("run",), 2, "no service to run - command line - end it with `-- CMD`"),
         (("run", "--", "no-such-program"), 2, "no such program: no-such-program"),
         (("run", "--", "PORT=3 node a.js"), 2, "put `env` before variables"),
-        (("run", "--storage", "fast", "--", "true"), 2, "'fast' is not one of 'sync', 'async', 'memory'"),
+        (("run", "--storage", "fast", "--", "true"), 2, "'--storage': 'fast' is not one of 'sync', 'async', 'memory'"),
         (
             ("run", "--replicas", "10", "--", "true"),
             2,

@@ -309,7 +309,7 @@ def test_a_service_that_does_not_come_up_is_named_with_its_last_words(start: Cal
     run = start("--replicas", "1", command=[sys.executable, "-m", "uvicorn", "main:app"])
     run.wait(lambda _: "-- | r1   " in run.log.read_text())
     lines = [line for line in run.log.read_text().splitlines() if line.startswith("-- | r1")]
-    hint = "its last lines may say why; if a port is in use, have it read PORT"
+    hint = "its last lines may say why; if they name a port in use, have it read PORT"
     named = lines.index(f"-- | r1 service does not come up: it ended with exit code 3 - {hint}")
     assert 'Could not import module "main"' in "".join(lines[named + 1 : named + 6])
 

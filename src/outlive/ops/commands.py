@@ -125,7 +125,7 @@ def run_command(arguments: list[str]) -> int:
     try:
         result = app(arguments, prog_name="outlive", standalone_mode=False)
     except typer.TyperException as error:
-        what = " ".join(error.format_message().split())
+        what = " ".join(error.format_message().split()).replace(": Value error, ", ": ")  # pydantic's filler
         if not what:
             return Misuse.exit_code  # a group of verbs without one: typer has shown its help
         raise Misuse(f"{what[:1].lower()}{what[1:].rstrip('.')} - command line", "see `outlive --help`") from error

@@ -474,7 +474,7 @@ class ChildService:
         if code is not None:
             how = f"was ended by {signal_name(-code)}" if code < 0 else f"ended with exit code {code}"
             quiet_end = "keep it in the foreground, as in a container, and have it listen on the port in PORT"
-            crash = "its last lines may say why; if a port is in use, have it read PORT"
+            crash = "its last lines may say why; if they name a port in use, have it read PORT"
             return f"it {how}", crash if code else quiet_end
         if elsewhere:
             why = f"it listens at {elsewhere}, not at {join_address(self._host, self._port)}"
