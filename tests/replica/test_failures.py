@@ -8,7 +8,9 @@ import struct
 
 import pytest
 from tests.replica.alone import Copy, misbehave_at
-from tests.replica.parts import Request, batch_of, command
+from tests.replica.parts import Request, batch_of, command, hang, until
+
+from outlive.replica.answers import UNKNOWN, WrongAnswer
 
 
 async def reset(_: Request, writer: asyncio.StreamWriter) -> None:
@@ -33,6 +35,24 @@ async def test_a_call_that_is_reset_is_tried_again_or_set_aside_and_never_counts
     try:
         await copy.ready(3 + is_kept)
         assert (copy.tiny.bodies().count(body), len(copy.applier.sessions.letters)) == (executed, set_aside)
+    finally:
+        await copy.close()
+
+
+async def test_a_hang_in_a_scan_is_not_held_against_the_sample_reads() -> None:
+    """The service is in a state that no living copy had."""
+    copy, told = Copy(call_seconds=0.2), list[str]()
+
+    async def hang_in_a_scan(request: Request, writer: asyncio.StreamWriter) -> None:
+        copy.applier.majority.agreement.scanning = WrongAnswer(0, UNKNOWN, UNKNOWN), 1
+        await hang(request, writer)
+
+    copy.tiny.answer, copy.recovery.failures.on_service_failed = hang_in_a_scan, lambda: told.append("failed")
+    copy.deliver(1)
+    copy.run()
+    try:
+        await until(lambda: copy.process.restarts)
+        assert not told
     finally:
         await copy.close()
 

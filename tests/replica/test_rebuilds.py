@@ -45,6 +45,14 @@ async def test_twice_at_one_command_is_too_often_and_what_moves_is_named(three: 
     assert is_given_up(three)
 
 
+@pytest.mark.parametrize("order", [1, -1])
+async def test_a_field_that_comes_and_goes_is_named_and_no_snapshot_is_blamed(rebuilds: Rebuilds, order: int) -> None:
+    rebuilds.go_back = lambda command, request: True
+    first, second = [differs(4, body=b"a"), differs(4, body=b"a", etag=b"1")][::order]
+    rebuilds.judge(first, 0)
+    assert rebuilds.judge(second, 1) == "command 4 (POST /orders): etag"
+
+
 async def test_made_up_field_names_are_not_all_named(rebuilds: Rebuilds) -> None:
     """They made /status longer than `outlive status` reads."""
     for now in (0, 1):

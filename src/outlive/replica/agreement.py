@@ -210,7 +210,7 @@ class Agreement:
         elif not matches(digest, kept) or (self.in_contract_state and self._use_up_retry(index, digest)):
             self._found_wrong(WrongAnswer(index, digest, kept))
         else:
-            self._note_answer(index, digest, kept)
+            self._note_for_omissions(index, digest, kept)
             if not (self._closed or self._ledger.failure):  # a replay would try the whole file at each command
                 self._ledger.write_agreed(self.agreed)  # the peers were quicker, so the answer may leave at once
 
@@ -558,7 +558,7 @@ class Agreement:
             self.on_wrong_past(difference.at)  # the rebuild that is under way may be for a later command
             return
         self._differs_at = difference.at
-        self._note_answer(*difference)
+        self._note_for_omissions(*difference)
         if self.omissions.has_found(difference.at) and self.executed < self.agreed:
             self.scanning = difference, self.agreed
             self.on_wrong_past(difference.at)  # the sidecar may die before the rebuild
@@ -569,12 +569,12 @@ class Agreement:
         """See what else this copy does that had failed at most copies, so that few rebuilds do for all of it."""
         if self.scanning is not None:
             difference, last = self.scanning
-            self._note_answer(index, digest, self._ledger.get(index))
+            self._note_for_omissions(index, digest, self._ledger.get(index))
             if index >= last:
                 self.scanning = None
                 self.on_wrong_answer(difference)
 
-    def _note_answer(self, index: Index, ours: bytes, agreed: bytes) -> None:
+    def _note_for_omissions(self, index: Index, ours: bytes, agreed: bytes) -> None:
         self.omissions.note_answer(index, ours, agreed, excused=index in self.excuses)
 
     def _skip(self, index: Index) -> None:

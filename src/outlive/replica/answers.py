@@ -108,10 +108,10 @@ class WrongAnswer(NamedTuple):
 
 
 class AnswerDigest:
-    """Computes digests. Left out are NOISE, the fields in `noise`, and directories of copies, which match `places`.
+    """Computes digests. Left out are NOISE, the fields in `noise`, a cookie's Expires, and directories of copies.
 
-    Equal texts have to stay equal: a client may name any copy's directory. Addresses count, for a service that stores
-    its own is not the same everywhere.
+    `places` matches all of those directories, since a client may name any copy's, and equal texts have to stay equal.
+    Addresses count, for a service that stores its own is not the same everywhere.
 
     Of failures only the status counts: what explains them names times, addresses in memory, or any one of
     several things that are wrong.

@@ -213,7 +213,8 @@ class Failures:
         why = self._name_if_agreed(why, READS_HINT if reading else HANG_HINT)
         self._distrust_index()
         self._suspect("silent", alone=not others)
-        self.on_service_failed()
+        if not self._majority.agreement.scanning:  # see `service_ended`
+            self.on_service_failed()
         return why
 
     def _name_if_agreed(self, why: str, hint: str) -> str:

@@ -26,7 +26,8 @@ LOADING = "; a service that loads needs --ready PATH"
 PASSING_REFUSAL = " (first look for a limit or a lock that goes by the clock, and not by Outlive-Time)"
 EARLIER_START = "its snapshot may lack state, so an earlier start is tried"
 DIFFERENCES_MAX = 3
-"""A copy that differs so often in a row, at whichever commands, can't be kept the same. At one command, twice is."""
+"""A copy that differs so often in a row, at whichever commands, can't be kept the same. At one command, twice is.
+While writes are refused, only the second rule holds."""
 
 
 class Rebuilds:
@@ -60,6 +61,8 @@ class Rebuilds:
         it is the copy's fault, and one too many              is from further back; if there is none, the copy gives up
         anything else                                         is like this one; the copy's own fault is counted
 
+        Say that a start takes a second, and the service always answers 503. The pauses are 0.1, 1.1, 3.2, 7.4 s and so
+        on. If it fails even after the longest one, that is no loading, and the other rows apply.
         After giving up, `pause` is set back to a few seconds, so that a mended service is soon tried.
         """
         if not self.pause:  # it has not had to wait yet
@@ -116,5 +119,6 @@ class Rebuilds:
 
 def _moving_part(one: Trouble, other: Trouble) -> str:
     """Name the parts of an answer that are different each time; nothing if there is none, or it is the status."""
-    moving = [name for name in other.parts if one.at == other.at and other.parts[name] != one.parts.get(name)]
+    names = other.parts | one.parts if one.at == other.at else {}
+    moving = [name for name in names if other.parts.get(name) != one.parts.get(name)]
     return "" if "status" in moving else listed(moving)
