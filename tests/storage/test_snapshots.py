@@ -376,6 +376,17 @@ def test_what_other_snapshots_here_have_is_not_fetched(source: SnapshotStore, pl
     assert [path.name for path in files(place, PARTIAL)] == [again.path.name]
 
 
+@pytest.mark.parametrize(("whole_at", "left"), [(7, 1), (10, 0)])
+def test_a_start_removes_a_partial_one_that_is_overtaken(
+    source: SnapshotStore, place: Path, whole_at: int, left: int
+) -> None:
+    store = SnapshotStore(place, CLUSTER)
+    store.begin(made(source, 8, STATE).data)
+    made(store, whole_at)
+    SnapshotStore(place, CLUSTER)
+    assert len(files(place, PARTIAL)) == left
+
+
 def test_a_damaged_neighbour_is_no_source(source: SnapshotStore, place: Path) -> None:
     store = SnapshotStore(place, CLUSTER)
     flip(made(store, 5, STATE).path, 5)

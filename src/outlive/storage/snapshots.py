@@ -14,6 +14,7 @@ Rules:
 - A snapshot comes to be by fsync, rename and fsync of the directory: after a power cut it is there whole or not at all.
 - No byte is handed out that was not verified. Damage makes this one snapshot unusable (`StorageBroken`), nothing else.
 - Which chunks of a partial one are there is never written down: it is told by their hashes.
+  A start removes one that a whole snapshot has overtaken.
 - The newest two are kept, and for a while those that a peer is fetching. So is the one where the log starts, the
   newest that is proven, and the one that a drill is trying.
 - One that the service did not take back is used again only when there is nothing else.
@@ -299,6 +300,9 @@ class SnapshotStore:
         for draft in directory.glob(f"*{NEW}"):
             draft.unlink()
         self._held = tuple(sorted(self._found(), key=lambda one: (one.slot, one.path.stat().st_mtime_ns), reverse=True))
+        for path in directory.glob(f"*{PARTIAL}"):
+            if self._held and path.name < self._held[0].path.name:  # or it stays until the next fetch, if one comes
+                path.unlink()
 
     # --- what there is -----------------------------------------------------------------------------------------------
 
