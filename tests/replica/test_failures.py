@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import socket
 import struct
 
 import pytest
 from tests.replica.alone import Copy, misbehave_at
-from tests.replica.parts import Request, batch_of, command, hang, until
+from tests.replica.parts import Answer, Request, batch_of, call, command, hang, hang_up, until
+from tests.replica.test_starter import saves_its_index
 
+from outlive.replica import calls
 from outlive.replica.answers import UNKNOWN, WrongAnswer
+from outlive.replica.reads import Read, Reads
+from outlive.types import ReadMode, Reply
 
 
 async def reset(_: Request, writer: asyncio.StreamWriter) -> None:
@@ -35,6 +40,34 @@ async def test_a_call_that_is_reset_is_tried_again_or_set_aside_and_never_counts
     try:
         await copy.ready(3 + is_kept)
         assert (copy.tiny.bodies().count(body), len(copy.applier.sessions.letters)) == (executed, set_aside)
+    finally:
+        await copy.close()
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+@pytest.mark.parametrize(("end", "late_from", "restarts"), [(reset, 60, 1), (hang_up, 0, 1), (hang_up, 60, 0)])
+async def test_no_write_follows_a_contract_read_whose_handler_may_still_store_its_index(
+    end: Answer, late_from: float, restarts: int, is_kept: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(calls, "SERVER_TIMEOUT_SECONDS_MIN", late_from)
+    copy, ends, replies = Copy("contract"), [end], list[Reply]()
+    reads, serve = Reads(copy.ordering, copy.applier, copy.pool, copy.pool, exclusive=True), saves_its_index(copy)
+
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        await (ends.pop() if "/report" in request.line and ends else serve)(request, writer)
+
+    copy.tiny.answer = respond
+    copy.run()
+    try:
+        await copy.ready()
+        copy.pool.renew()
+        if is_kept:
+            reads.take(Read(call(method=b"GET"), ReadMode.STALE, 0, math.inf, replies.append))
+            await until(lambda: replies)
+        reads.take(Read(call(method=b"GET", path=b"/report"), ReadMode.STALE, 0, math.inf, replies.append))
+        copy.deliver(1)
+        await copy.ready(1)
+        assert copy.process.restarts == restarts
     finally:
         await copy.close()
 

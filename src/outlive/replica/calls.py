@@ -62,6 +62,13 @@ class CallFailed(NamedTuple):
     why: str
     status: int = 0
     """With which an answer began that is BROKEN or MALFORMED; 0 if it has no status line."""
+    closed_at_once: bool = False
+    """The service closed in order, soon after the call: its handler has raised, or it never took the call."""
+
+    @property
+    def may_still_run(self) -> bool:
+        """Whether the handler may still be at work, though no answer has begun."""
+        return self.fate in (Fate.SILENT, Fate.CUT_OFF, Fate.LOST) and not self.closed_at_once
 
 
 Answer = Outcome | CallFailed
@@ -335,7 +342,8 @@ class Connection(asyncio.Protocol):
         except BadResponse as error:
             status, lost = self._parser.status, self._fate_after(exc)
             is_broken = status >= 200 or (self._answering and lost is Fate.UNANSWERED)  # a timeout may follow a 103
-            self._fail(CallFailed(Fate.BROKEN if is_broken else lost, str(error), status))
+            at_once = exc is None and self._loop.time() - self.moved_at < SERVER_TIMEOUT_SECONDS_MIN
+            self._fail(CallFailed(Fate.BROKEN if is_broken else lost, str(error), status, at_once))
             return
         if outcome is None:
             self._fail(CallFailed(self._fate_after(exc), "the service closed the connection without an answer"))

@@ -141,6 +141,8 @@ class Failures:
             if ended or self._service.is_dying():  # it may have ended while it was asked
                 self.service_ended(saw_calls=True)
                 return f"the service has ended during a call: {failed.why}"
+            if not self._applier.in_flight:
+                return f"a read was cut off, and may yet store its index: {failed.why}"
             if self._applier.in_flight > 1 or failed.fate is Fate.LOST:
                 self._suspect_lost(failed.why)
                 return failed.why

@@ -3,7 +3,7 @@
 One barrier serves every read that waits at that moment; the ordering sees to that. A read is sent with the index
 applied at that time. In state mode `contract` the service takes a read's `log-index` for its own position, so there a
 read must never cross a write: reads take turns with the applier. The end of a handler can't be seen from here, so such
-a service has to store the index before it begins to answer.
+a service has to store the index before it begins to answer. It is restarted if a read is cut off before that.
 
 A read may have seen writes that not all copies answer alike, and that may yet be undone. So its answer is held until a
 majority agrees on them. A stale read waits for that only up to the index that its client names: this copy may have
@@ -137,6 +137,7 @@ class Reads:
         self._passes = passes
         applier.majority.rulings.is_reading = lambda: pool.busy or pool.waiting_seconds > 0
         self._exclusive = exclusive
+        pool.retries_if_running = not exclusive  # see `_on_answer`
         self._named = "", 0
         self._loop = asyncio.get_running_loop()
         self._open: dict[Read, None] = {}
@@ -269,9 +270,8 @@ class Reads:
     def _on_answer(self, read: Read, answer: Answer, sent_at: float) -> None:
         read.index = max(read.index, self._applier.last_sent)  # the service may have shown what it is just doing
         self._applier.holds -= self._exclusive
-        is_silent = isinstance(answer, CallFailed) and answer.fate is Fate.SILENT
         if self._exclusive:
-            if isinstance(answer, CallFailed) and is_silent and read.stretch == self._applier.stretch:
+            if isinstance(answer, CallFailed) and answer.may_still_run and read.stretch == self._applier.stretch:
                 self._applier.stop()  # the service has to end, or it may yet store this read's index after a write's
                 self._applier.on_call_failed(answer)
             self._applier.advance()  # first: whoever is answered may come with another read at once

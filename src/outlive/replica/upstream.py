@@ -65,6 +65,8 @@ class Upstream:
 
         Cut off, its handler would stop elsewhere at each copy.
         """
+        self.retries_if_running = True
+        """Send a lost call again even if its handler may still be at work. The caller then never learns of that."""
         self.single_use = False
         """Each call gets a connection of its own: the service closes kept ones without an answer."""
         self.host = address.encode()
@@ -279,12 +281,14 @@ class Upstream:
             del self._full[connection]
             self._with_room.append(connection)
         self._start_queued()
-        may_retry = waiting.retry and resets == self._resets
-        if may_retry and isinstance(answer, CallFailed) and answer.fate is Fate.LOST:
+        if waiting.retry and resets == self._resets and isinstance(answer, CallFailed) and self._may_retry(answer):
             self.renew()  # the service may be closing the other kept connections, too
             self._start(waiting._replace(retry=False, done=lambda second: waiting.done(_known(answer, second))))
         else:
             waiting.done(answer)
+
+    def _may_retry(self, failed: CallFailed) -> bool:
+        return failed.fate is Fate.LOST and (self.retries_if_running or not failed.may_still_run)
 
 
 def _known(first: CallFailed, second: Answer) -> Answer:

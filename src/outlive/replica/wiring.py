@@ -9,7 +9,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Applier       a command applied                    AnswerDesk, which has the client waiting
     Applier       how far it has got                   Reads, which lets those go that waited for it
     Applier       a call without a proper answer       Failures, for Recovery
-    Reads         a silent read, in state `contract`   Failures, by way of Applier
+    Reads         a `contract` read with no answer     Failures, by way of Applier
     Applier       the moment for a snapshot            Checkpoints
     Agreement     answers that a majority gave         Majority, which tells AnswerDesk
     Agreement     a wrong answer, or none agreed       Majority, which tells Recovery or Rulings
