@@ -34,7 +34,7 @@ def test_a_copy_that_hears_of_a_drop_before_it_reads_the_note_keeps_its_answer_b
         crowd.pass_time()
         late = crowd.copies[THREE]
         assert late.agreement.may_leave == 0
-        assert [trouble.agreed for trouble in late.troubles] == [NOT_EXECUTED]
+        assert [trouble.on_record for trouble in late.troubles] == [NOT_EXECUTED]
 
 
 def test_a_copy_that_passes_an_agreed_command_by_is_wrong() -> None:

@@ -53,6 +53,14 @@ async def test_a_field_that_comes_and_goes_is_named_and_no_snapshot_is_blamed(re
     assert rebuilds.judge(second, 1) == "command 4 (POST /orders): etag"
 
 
+async def test_chance_is_named_also_if_the_first_answer_was_not_kept(rebuilds: Rebuilds) -> None:
+    """That is so for a copy that was far ahead of the majority."""
+    rebuilds.go_back = lambda command, request: True
+    rebuilds.judge(differs(4), 0)
+    assert rebuilds.judge(differs(4, status=b"200", etag=b"1"), 1).endswith(": the body")
+    assert rebuilds.judge(differs(4, status=b"200", etag=b"2"), 2).endswith(": etag")
+
+
 async def test_made_up_field_names_are_not_all_named(rebuilds: Rebuilds) -> None:
     """They made /status longer than `outlive status` reads."""
     for now in (0, 1):

@@ -87,6 +87,7 @@ class Agreement:
     """Compares the answers of replica `me` with those of its peers.
 
     `now_ms` is the wall clock. Without `wait`, answers leave before they are compared.
+    `Majority.__init__` sets the callbacks.
     """
 
     def __init__(
@@ -550,7 +551,7 @@ class Agreement:
 
     def _found_wrong(self, difference: WrongAnswer) -> None:
         """Have this copy rebuilt. Raises LogsDiffer if the agreed answer, as a peer told it, is to another request."""
-        if difference.at <= self.agreed and of_other_requests(difference.ours, difference.agreed):
+        if difference.at <= self.agreed and of_other_requests(difference.ours, difference.on_record):
             self.on_wrong_past(difference.at)
             what = f"this log lacks the request that a majority has answered as command {difference.at}"
             raise outvoted(self._ledger.outvoted, what)

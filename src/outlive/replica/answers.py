@@ -104,7 +104,8 @@ class WrongAnswer(NamedTuple):
 
     at: Index
     ours: bytes
-    agreed: bytes
+    on_record: bytes
+    """The agreed answer, or this copy's own earlier one while none is agreed."""
 
 
 class AnswerDigest:

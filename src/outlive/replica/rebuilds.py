@@ -63,7 +63,8 @@ class Rebuilds:
 
         Say that a start takes a second, and the service always answers 503. The pauses are 0.1, 1.1, 3.2, 7.4 s and so
         on. If it fails even after the longest one, that is no loading, and the other rows apply.
-        After giving up, `pause` is set back to a few seconds, so that a mended service is soon tried.
+        After giving up, the pause is 5 s, so that a mended service is soon tried. If it still seems to be loading,
+        the longest pause follows, then it gives up again: 5 s and 2 minutes take turns.
         """
         if not self.pause:  # it has not had to wait yet
             self._failing_since = now
@@ -89,8 +90,12 @@ class Rebuilds:
     def _is_one_too_many(self, trouble: Trouble) -> bool:
         # During a halt the operator knows already, and each further command would only make one more letter.
         often = self._in_a_row + 1 >= DIFFERENCES_MAX and self._majority.rulings.halting is None
-        was_loading = self._last.transient and not trouble.transient  # then this is its first real answer there
-        return often or (trouble.at == self._last.at and not was_loading)
+        return often or (trouble.at == self._last.at and self._can_be_compared(trouble))
+
+    def _can_be_compared(self, trouble: Trouble) -> bool:
+        """The last difference says nothing of this one if the service was loading, or its answer was not kept."""
+        was_loading = self._last.transient and not trouble.transient
+        return not was_loading and (bool(self._last.parts) or not trouble.parts)
 
     def _goes_back(self, trouble: Trouble) -> bool:
         """An answer that is another one each time goes by chance, whatever the start."""
