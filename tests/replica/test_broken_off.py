@@ -85,6 +85,20 @@ async def test_any_other_is_left_out(copy: Copy, fault: bytes, last: int) -> Non
     assert (copy.keeper.kept, copy.majority.rulings.unable) == ([b"1", b"3"][: last - 1], {})
 
 
+@pytest.mark.parametrize("status", [409, 500, 503])
+@pytest.mark.parametrize("sent", [-1, len(b"HTTP/1.1 409 X\r\nCo")])
+async def test_a_refusal_that_is_cut_counts_as_the_whole_one(copy: Copy, status: int, sent: int) -> None:
+    """Or a replay leaves it out, and with it the id that it has used up."""
+    whole = b"HTTP/1.1 %d X\r\nContent-Length: 2\r\n\r\nno" % status
+    faults = {2: whole[:sent]}
+    await execute(copy, 3, faults)
+    faults[2], lives = whole, len(copy.process.lives)
+    await copy.process.kill()
+    await until(lambda: len(copy.process.lives) > lives and copy.recovery.ready)
+    assert [one.outcome.status for one in copy.applied if one.index == 2] == [status] * 2
+    assert (copy.process.restarts, copy.majority.first_omission) == (1, 0)
+
+
 async def test_both_kinds_in_one_replay(copy: Copy) -> None:
     await execute(copy, 7, {1: CUT, 2: http(b"", 503), 3: OWN_502, 4: CUT, 5: HANG_UP, 6: OWN_502})
     await replay(copy)

@@ -7,6 +7,8 @@ trying. So the outcome records the status that the service began with, and copie
     began with 2xx or 3xx    a success               it is executed, and keeps this outcome (`Majority.as_recorded`)
     anything else            a failure, like a 500   it is left out (`omissions`)
 
+A 4xx or 5xx that was only cut is not among these: its status alone is the outcome (`failures`).
+
 To ask whether a command had its effect, use `service_status` of its outcome, or `status_of` its digest. What its client
 is told is `outcome.status`, or `client_status` of the digest.
 """

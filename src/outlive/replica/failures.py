@@ -30,7 +30,7 @@ from outlive.replica.notes import Cause
 from outlive.replica.service import Service
 from outlive.replica.starter import Interrupted, Starter
 from outlive.replica.upstream import Upstream
-from outlive.types import Index
+from outlive.types import Index, Outcome
 
 log = structlog.get_logger(room="replica")
 
@@ -117,7 +117,7 @@ class Failures:
         LOST, or one of several           suspect                      tried again on a connection of its own
         CUT_OFF                           suspect                      left out the second time if a 5xx is agreed;
                                                                        else 502, which differs
-        UNANSWERED, BROKEN or MALFORMED   502, see `broken_off`        the same, and compared with the agreed one
+        UNANSWERED, BROKEN or MALFORMED   answered, see `_outcome_of`  the same, and compared with the agreed one
 
         A SILENT call makes no suspect if the service had missed its signs of life before.
         The call may also be a read that a `contract` service leaves unanswered. Then no command is at the service.
@@ -150,8 +150,9 @@ class Failures:
                 self._suspect_cut_off()
                 return failed.why
             # The service got just this call, and lives. So that is its answer.
-            log.warning("bad answer recorded as 502", index=self._applier.current_index, why=failed.why)
-            self._applier.settle(broken_off(failed.status) if 200 <= failed.status < 400 else BAD_UPSTREAM)
+            outcome = _outcome_of(failed)
+            log.warning(f"bad answer recorded as {outcome.status}", index=self._applier.current_index, why=failed.why)
+            self._applier.settle(outcome)
 
     def service_ended(self, *, saw_calls: bool) -> None:
         """Have an end looked into. Without `saw_calls`, it never got the open calls, so those are not to blame.
@@ -281,3 +282,14 @@ class Failures:
         elif first == last and agreement.said_503(first) and alone:
             agreement.omissions.note_no_answer(first, 503)
             self._reset_penalties()
+
+
+def _outcome_of(failed: CallFailed) -> Outcome:
+    """Return what counts as the answer of a living service that gave no whole one.
+
+    A refusal that was cut keeps its status, which is all that counts of it. As a 502, a replay would leave it out, and
+    lose what it had done before it refused: a 409 may use up an id.
+    """
+    if failed.fate is Fate.BROKEN and failed.status >= 400:
+        return Outcome(failed.status, b"", b"")
+    return broken_off(failed.status) if 200 <= failed.status < 400 else BAD_UPSTREAM
