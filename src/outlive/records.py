@@ -29,7 +29,7 @@ _META = struct.Struct(f">IBQ QIQ QI QQQI QII {LOG_DIGEST_SUMS}Q")  # crc of the 
 _MEMBERSHIP = struct.Struct(">IBQ")  # crc of the rest, version, identity tag; then the membership as MessagePack
 _DIGESTED = struct.Struct(">QI")
 RESTART = "check the disk; the next start repairs that from a peer, or says why it can't"
-_REJOIN = "this replica must rejoin as a new member"
+_REJOIN = "this replica must rejoin as a new member (`outlive members replace`)"
 
 
 def encode_record(identity_tag: int, slot: Slot, vote: Vote) -> bytes:

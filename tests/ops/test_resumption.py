@@ -16,7 +16,7 @@ from tests.storage.spoiling import BALLOT
 from outlive.config import RunConfig, SnapshotConfig
 from outlive.consensus.core import Persist
 from outlive.errors import IdentityRefused, Misuse, StorageBroken
-from outlive.ops import resumption, version
+from outlive.ops import commands, resumption, version
 from outlive.ops.rundir import RunDirectory, Trust
 from outlive.ops.version import Version
 from outlive.replica.drill_verdict import DrillReport
@@ -211,6 +211,20 @@ def test_a_copy_that_has_missed_a_version_gets_its_code_and_no_other_is_touched(
     for home in homes:
         Place(home / "place", project, lasting=True).prepare()
     assert [(home / "place" / "app.py").read_text() for home in homes] == ["new", "its own"]
+
+
+def test_a_deploy_with_a_damaged_log_says_how_to_get_to_a_run_that_can_replace_it(left: Left) -> None:
+    (left.replicas[1].directory / "log" / "data.mdb").write_bytes(b"damaged" * 4096)
+    resumed = resumption.Resumption(RunConfig(snapshot=SnapshotConfig(driver="http")), left.directory, print, None)
+    with pytest.raises(StorageBroken, match=r"log of r2 is damaged.*first run the last version.*replace r2"):
+        resumed.prepare(left.cluster, Version(["two"], {}), keep_log=False)
+
+
+def test_stop_names_a_replica_that_alone_lacks_the_last_snapshot(
+    left: Left, capsys: pytest.CaptureFixture[str]
+) -> None:
+    commands._warn_before_deploy(left.directory, [{"confirmed": 2, "blocking_letter": 0, "log_kept_why": ""}])
+    assert "no last snapshot was taken at r3," in capsys.readouterr().err
 
 
 def test_damaged_settings_are_named_and_cost_no_state(left: Left) -> None:

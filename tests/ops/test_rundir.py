@@ -513,7 +513,7 @@ def test_a_deploy_that_one_replica_holds_up_names_it_and_the_way_out(tmp_path: P
     with closing(LmdbStore(*first)) as store:
         store.commit([Persist(1, BALLOT, [(1, value(1))], 1)])
     made(SnapshotStore(first.directory / "snapshots", cluster.cluster), 1, cluster=cluster.cluster)
-    with pytest.raises(IdentityRefused, match=r"no sound snapshot at r2.*`outlive members replace r2`"):
+    with pytest.raises(IdentityRefused, match=r"no sound last snapshot at r2.*`outlive members replace r2`"):
         directory.admit(cluster, Version(["two"], {}))
 
 

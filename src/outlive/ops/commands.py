@@ -53,7 +53,7 @@ from outlive.strict_toml import Sourced
 RUN_START_SECONDS_MAX = 330.0
 """How long `stop` waits for a run that is starting: a little more than its cross-check may take."""
 HALTED_AT_STOP = "writes are refused, so no last snapshot is taken - before a deploy, run again and drop the letter"
-NO_LAST_SNAPSHOT = "no last snapshot was taken, and a deploy needs one - no write is lost; `outlive logs` says why"
+NO_LAST_SNAPSHOT = "no last snapshot was taken at %s, and a deploy needs it - no write is lost; `outlive logs` says why"
 
 Consensus = Annotated[
     Literal["paxos", "raft"] | None, setting("consensus", "Consensus protocol.", "Cluster", "--consensus")
@@ -328,10 +328,11 @@ def stop(
 def _warn_before_deploy(directory: RunDirectory, rows: list[view.Row]) -> None:
     """Say if there is no sound last snapshot, or the operator would learn it only when a deploy is refused."""
     cluster, last = directory.known_cluster(), max((row["confirmed"] for row in rows), default=0)
+    replicas = directory.stopped(cluster) if last and cluster else []
     if any(row["blocking_letter"] for row in rows):
         print(f"warning: {HALTED_AT_STOP}", file=sys.stderr)
-    elif last and cluster and all(one.index < last for replica in directory.stopped(cluster) for one in replica.held()):
-        print(f"warning: {NO_LAST_SNAPSHOT}", file=sys.stderr)
+    elif behind := [replica.name for replica in replicas if all(one.index < last for one in replica.held())]:
+        print(f"warning: {NO_LAST_SNAPSHOT % ', '.join(behind)}", file=sys.stderr)
     elif why := next(filter(None, (row["log_kept_why"] for row in rows)), ""):
         print(f"warning: a restore or its drill has failed, so a deploy may be refused: {why}", file=sys.stderr)
 

@@ -5,6 +5,7 @@ for all copies: one that started elsewhere would part from the others. The steps
 
     when                                             then
     the data of a replica is gone                    any other version is refused
+    the log of a replica can't be read               a deploy is refused
     a `contract` copy last ran an earlier version    it gets the present code, and is rebuilt if that differs
     most replicas contradict the log of one          it will not start, nor get a snapshot; a deploy is refused
     --trust log                                      the snapshots are put aside, as far as all logs reach back
@@ -27,7 +28,7 @@ from pathlib import Path
 import msgspec
 
 from outlive.config import ConfigRefused, RunConfig, SidecarConfig, load_sidecar
-from outlive.errors import IdentityRefused, Misuse, OutliveError
+from outlive.errors import IdentityRefused, Misuse, OutliveError, StorageBroken
 from outlive.ops.cross_check import check_new_version, check_snapshots, unchecked
 from outlive.ops.rundir import ClusterInfo, RunDirectory, Trust
 from outlive.ops.version import (
@@ -71,6 +72,7 @@ GONE_HINT = (
     "mount its disk; if that is lost, first run the last version, and `outlive members remove %s`; if most are lost,"
     " see docs/membership.md; --fresh drops all data"
 )
+DAMAGED_HINT = "first run the last version, `outlive members replace %s`, and `outlive stop`; then deploy"
 UNLIKE_HINT = (
     "if a SIGTERM to the service or a deleted file has cost state, run the last version with --trust log; to"
     " keep what a read, a timer or another environment has put there, add --trust snapshot; if it means nothing, name"
@@ -107,6 +109,8 @@ class Resumption:
             self._refuse_without_data(cluster)
         elif self._run.state == "contract":  # any other copy gets the code anew at each start
             self._drop_old_code(cluster, version)
+        if is_deploy:
+            self._refuse_with_damaged_log(cluster)
         self._spare_outvoted(cluster, is_deploy=is_deploy)
         if self._trust == "log":
             self._trust_log(cluster, is_deploy=is_deploy)
@@ -148,6 +152,15 @@ class Resumption:
             if cluster.has_run(one.identity.replica) and not one.has_run:
                 what = f"the service has changed, and the data of {one.name} is gone - {one.directory}"
                 raise IdentityRefused(what, GONE_HINT % one.name)
+
+    def _refuse_with_damaged_log(self, cluster: ClusterInfo) -> None:
+        """The store's own advice is to replace the replica, and that takes a run, which is just being refused."""
+        for one in self._directory.stopped(cluster):
+            try:
+                one.last_request()
+            except StorageBroken as error:
+                what = f"the service has changed, and the log of {one.name} is damaged: {error.what}"
+                raise StorageBroken(what, DAMAGED_HINT % one.name) from error
 
     def _drop_old_code(self, cluster: ClusterInfo, version: Version) -> None:
         """A disk may have been away all the same, if older files of its replica lie below the mount point."""

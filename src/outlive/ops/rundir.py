@@ -390,9 +390,9 @@ class RunDirectory:
         """Raise IdentityRefused unless snapshots stand for all of the log."""
         replicas = self.stopped(cluster)
         if requests := requests_at_stake(replicas):
-            bare, replace = [one.name for one in replicas if not one.snapshot()], ""
+            bare, replace = [one.name for one in replicas if requests_at_stake(replicas, at=[one])], ""
             if 0 < len(bare) < len(replicas):
-                change += f", there is no sound snapshot at {' and '.join(bare)}"
+                change += f", there is no sound last snapshot at {' and '.join(bare)}"
                 replace = f"; if {bare[0]} does not come up for that, run `outlive members replace {bare[0]}` first"
             left = self._left_by(cluster, version.digest)
             rollback = (

@@ -589,8 +589,8 @@ def where_parted(replicas: Sequence[Stopped], ignored: Sequence[str]) -> Compari
     return Comparison(source, parted, 2 * (len(holders) - len(parted)) > len(replicas)) if parted else None
 
 
-def requests_at_stake(replicas: Sequence[Stopped]) -> int:
-    """Count the requests that some replica would have to execute again, for no snapshot there stands for them."""
-    snapshots = [replica.snapshot() for replica in replicas]
+def requests_at_stake(replicas: Sequence[Stopped], at: Sequence[Stopped] = ()) -> int:
+    """Count the requests that some replica, or one of `at`, would execute again: its snapshot lacks them."""
+    snapshots = [replica.snapshot() for replica in at or replicas]
     stood_for = min(snapshot.index if snapshot else 0 for snapshot in snapshots)
     return max(replica.last_request() for replica in replicas) - stood_for

@@ -26,7 +26,7 @@ from outlive.transport import Channel, Transport
 from outlive.types import ReplicaId, Slot, Vote
 from outlive.wire import MessageCodec
 
-REJOIN = "this replica must rejoin as a new member"
+REJOIN = "this replica must rejoin as a new member (`outlive members replace`)"
 
 log = structlog.get_logger(room="ordering")
 

@@ -20,7 +20,7 @@ META_KEY = b"meta"
 MEMBERSHIP_KEY = b"membership"
 """Both sort after all slots, whose first byte is below 0x41 (COUNTER_MAX)."""
 
-REJOIN = "this replica must rejoin as a new member"
+REJOIN = "this replica must rejoin as a new member (`outlive members replace`)"
 
 
 def open_environment(path: Path, *, readonly: bool = False, sync: bool = True) -> lmdb.Environment:
