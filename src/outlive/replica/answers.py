@@ -302,6 +302,7 @@ def is_undone(agreed: bytes, ours: bytes, parts: Iterable[str]) -> bool:
     """Say whether what had succeeded has another status now. Even 200 for 201 may mean that nothing was created.
 
     A form is answered with a redirect either way, to the login page if it was refused. `parts` name what `ours` has.
+    They are empty if that answer was not kept. Any other redirect then counts, which is the careful side.
     """
     if 300 <= status_of(agreed) == client_status(ours) < 400:
         may_be_a_cookie = agreed[_BODY] == ours[_BODY] and "set-cookie" in map(str.lower, parts)

@@ -2,7 +2,8 @@
 
 Copies that all load would agree on it. Clients would be told of failures that no copy can give again. After a power cut
 at all replicas, even writes would be refused that clients know of. So such an answer is withheld, and the copy is
-rebuilt with a longer pause before its first command (`rebuilds`).
+rebuilt with a longer pause before its first command (`rebuilds`). That is decided here, before any comparison.
+An answer that was told, and is worse than the majority's, gets such pauses too: see `answers.may_be_transient`.
 
     the first line that fits                                              it may be loading
     it got the longest pause (`had_time`), or the ledger has a 503        no

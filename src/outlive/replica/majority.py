@@ -79,7 +79,7 @@ Blame = Literal["copy", "request", "nobody"]
 """
     copy      the majority gave another answer; only this counts towards giving the copy up
     request   it had failed at most copies, and a later replay may leave it out (see `omissions`)
-    nobody    the copy holds a command that is set aside, may be loading, or can't repeat an answer that is not agreed
+    nobody    the copy holds a command that is set aside, withholds a 5xx, or can't repeat an answer that is not agreed
 """
 
 
@@ -280,6 +280,10 @@ class Majority:
 
         `outcome` is what a client gets. `digest` has the service's own status, so a success where that broke off. It is
         NOT_EXECUTED or UNKNOWN where there is no answer; those take the path of a success.
+
+        the service began a success                 it is told to the peers
+        else a 5xx that `loading` may explain       it is withheld, and the copy is rebuilt
+        any other redirect, refusal or failure      it is told; the log names it if it may have succeeded before
         """
         self._ledger.refuse_other_request(index, command.request_id)
         self._note_answer(Answered(index, command, outcome), digest)

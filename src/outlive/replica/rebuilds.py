@@ -26,8 +26,8 @@ LOADING = "; a service that loads needs --ready PATH"
 PASSING_REFUSAL = " (first look for a limit or a lock that goes by the clock, and not by Outlive-Time)"
 EARLIER_START = "its snapshot may lack state, so an earlier start is tried"
 DIFFERENCES_MAX = 3
-"""A copy that differs so often in a row, at whichever commands, can't be kept the same. At one command, twice is.
-While writes are refused, only the second rule holds."""
+"""A copy that differs so often in a row, at whichever commands, can't be kept the same. At one command, twice is,
+if the two can be compared. While writes are refused, only that second rule holds."""
 
 
 class Rebuilds:
@@ -102,7 +102,13 @@ class Rebuilds:
         return not _moving_part(self._last, trouble) and self.go_back(trouble.at, trouble.name)
 
     def _give_up(self, trouble: Trouble) -> str:
-        """Tell all replicas, and return what differs."""
+        """Tell all replicas, and return what differs.
+
+        the wrong answers, start by start     `moving`   `_repeated_at`   what is named
+        A, B at one command                   the part   0                that part: it goes by chance
+        A, A, and B from further back         the part   that command     the snapshot: B comes of the other start
+        A, A, and C, D at a later command     the part   the first one    that part
+        """
         moving = _moving_part(self._last, trouble)
         differing = moving or trouble.why
         by_chance = moving and trouble.at != self._repeated_at
