@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from tests.replica import alone
 from tests.replica.copies import Copy, Mesh
 from tests.storage.made import CLUSTER, made
 
-from outlive.ops.progress import Progress, Work, work_of
+from outlive.ops.progress import Progress, Work, obstacle, work_of
 from outlive.storage.snapshots import SnapshotStore
 
 
@@ -29,8 +30,16 @@ def test_work_that_starts_over_or_stands_still_promises_no_time() -> None:
     assert lines(*samples) == ["", "", "replays the log: 0.0 commands/s, 5 commands left"]
 
 
+async def test_a_replay_that_stands_before_a_suspect_says_so() -> None:
+    copy = alone.Copy()
+    assert obstacle(copy.applier, copy.lane) == ""
+    copy.majority.rulings.failed(1, "ended")
+    assert obstacle(copy.applier, copy.lane).startswith("command 1 waits for a decision")
+    await copy.close()
+
+
 def test_a_slow_request_is_named_in_place_of_a_rate() -> None:
-    slow = work_of(None, 7, 5, waits_for="POST /reports")
+    slow = work_of(None, 7, 5, waits_for="the service is busy with POST /reports")
     assert lines(slow, slow)[-1] == "replays the log: the service is busy with POST /reports, 5 commands left"
 
 

@@ -14,10 +14,9 @@ from outlive.intercept.connection import Respond
 from outlive.ops import compose
 from outlive.ops.deadletters import DeadLetters
 from outlive.ops.drill import why_not
-from outlive.ops.progress import Work, work_of
+from outlive.ops.progress import Work, obstacle, work_of
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.protocols.requests import Request
-from outlive.replica.letters import request_line
 from outlive.replica.service import ChildService
 from outlive.transport import Transport
 
@@ -101,9 +100,8 @@ class ByRequests:
         """Return the long work that is under way, if any."""
         copy, recovery = self._copy, self._copy.recovery
         replays = recovery.state in ("replaying", "lagging")  # else it waits for its service
-        slow = copy.applier.current_command if copy.lane.waiting_seconds > limits.STALL_SECONDS_MAX else None
-        behind, request = recovery.lag if replays else 0, request_line(slow.head) if slow else ""
-        return work_of(copy.transfer, copy.applier.applied, behind, serves=recovery.ready, waits_for=request)
+        behind, why = recovery.lag if replays else 0, obstacle(copy.applier, copy.lane)
+        return work_of(copy.transfer, copy.applier.applied, behind, serves=recovery.ready, waits_for=why)
 
     def status(self) -> dict[str, Any]:
         """Return what /status tells of this copy."""

@@ -11,7 +11,10 @@ from typing import NamedTuple
 import structlog
 
 from outlive import limits
+from outlive.replica.apply import Applier
+from outlive.replica.letters import request_line
 from outlive.replica.transfer import Transfer
+from outlive.replica.upstream import Upstream
 
 log = structlog.get_logger(room="sidecar")
 
@@ -31,7 +34,7 @@ class Work(NamedTuple):
     left: float
     """0 if that is not known."""
     waits_for: str = ""
-    """A request that is taking long. No rate says anything then."""
+    """What holds the work up, such as a request that is taking long. No rate says anything then."""
 
 
 def work_of(
@@ -47,6 +50,15 @@ def work_of(
             # Less than a MiB counts as not known: two looks may have seen two small snapshots, and their rate is none.
             return Work("takes a snapshot", "MiB", written / MIB, max(0, expected - written) // MIB)
     return Work("replays the log", "commands", applied, behind, waits_for) if behind else None
+
+
+def obstacle(applier: Applier, lane: Upstream) -> str:
+    """Say what keeps a replay from going on, if anything does."""
+    if lane.waiting_seconds > limits.STALL_SECONDS_MAX and applier.current_command:
+        return f"the service is busy with {request_line(applier.current_command.head)}"
+    if applier.majority.rulings.is_in_question(index := applier.applied + 1):
+        return f"command {index} waits for a decision by the replicas, or else by an operator"
+    return ""
 
 
 class Progress:
@@ -82,6 +94,6 @@ class Progress:
 def _line(work: Work, rate: float) -> str:
     left = f", {math.ceil(work.left):,} {work.unit} left" if work.left else ""
     if work.waits_for:
-        return f"{work.what}: the service is busy with {work.waits_for}{left}"
+        return f"{work.what}: {work.waits_for}{left}"
     time = f", about {work.left / rate:,.0f} s" if work.left and rate else ""
     return f"{work.what}: {rate:,.1f} {work.unit}/s{left}{time}"

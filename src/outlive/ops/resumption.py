@@ -69,8 +69,8 @@ ONLY_ANSWERS = (
     " requests are refused, and `outlive status` says the way back - what it stores is not compared, so see to that"
 )
 GONE_HINT = (
-    "mount its disk; if that is lost, first run the last version, and `outlive members remove %s`; if most are lost,"
-    " see docs/membership.md; --fresh drops all data"
+    "mount its disk; if that is lost, first run the last version, and `outlive members replace %s`; if most are"
+    " lost, see docs/membership.md; --fresh drops all data"
 )
 DAMAGED_HINT = "first run the last version, `outlive members replace %s`, and `outlive stop`; then deploy"
 UNLIKE_HINT = (

@@ -165,4 +165,4 @@ class Downloader:
     def _wait_no_longer(self, requests: ChunkRequests) -> None:
         requests.expire(self._loop.time())
         if requests.hopeless(self._offers().keys()):  # also if none is heard: all may have been removed
-            raise Misbehaviour("no peer that is up has what is left of the snapshot")
+            raise Misbehaviour("no peer that is up still has this snapshot", "another is fetched if one is needed")
