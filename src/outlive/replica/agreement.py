@@ -461,7 +461,11 @@ class Agreement:
         return self._count(first, min(self._ahead.known, end - 1))
 
     def _count(self, first: Index, last: Index) -> bytes:
-        """Return digests from `first` on that a majority has told."""
+        """Return digests from `first` on that a majority has told.
+
+        As a rule that is `told_by_majority`, and then the write of the ledger. The rest is for changes of members, for
+        lost answers, for peers that ignore other fields, and for answers that are split.
+        """
         electorate = self._ahead.electorate
         if voters_changed := len(self._ahead.electorates_since(first)) > 1:
             last = first  # `may_contradict` looks at one command at a time

@@ -79,7 +79,7 @@ Blame = Literal["copy", "request", "nobody"]
 """
     copy      the majority gave another answer; only this counts towards giving the copy up
     request   it had failed at most copies, and a later replay may leave it out (see `omissions`)
-    nobody    the copy holds a command that is set aside, withholds a 5xx, or can't repeat an answer that is not agreed
+    nobody    anything else, such as a command that is set aside, a withheld 5xx, a forgotten answer, or a retrial
 """
 
 
@@ -459,7 +459,7 @@ class Majority:
         if agreed == NOT_EXECUTED:
             self._replace_lost_ruling(index)
         if agreed in (UNKNOWN, NOT_EXECUTED):
-            self.on_rebuild(Trouble(index, FORGOTTEN if agreed == UNKNOWN else SET_ASIDE))
+            self.on_rebuild(Trouble(index, FORGOTTEN if agreed == UNKNOWN else SET_ASIDE, blame="nobody"))
             return
         if index > self.agreement.agreed and is_weakened(agreed):
             self.rulings.report(index, "operator")  # it has no vote there, and would be rebuilt for ever

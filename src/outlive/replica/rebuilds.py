@@ -93,7 +93,10 @@ class Rebuilds:
         return often or (trouble.at == self._last.at and self._can_be_compared(trouble))
 
     def _can_be_compared(self, trouble: Trouble) -> bool:
-        """The last difference says nothing of this one if the service was loading, or its answer was not kept."""
+        """The last difference says nothing of this one if the service was loading, or its answer was not kept.
+
+        That has no `parts` then: the copy was more than ANSWERS_OPEN_MAX answers ahead of the majority.
+        """
         was_loading = self._last.transient and not trouble.transient
         return not was_loading and (bool(self._last.parts) or not trouble.parts)
 

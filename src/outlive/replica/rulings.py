@@ -447,6 +447,7 @@ class Rulings:
                                 stay away; writes go on    only an operator may accept the loss
         any other difference    writes are refused         the same, and since then only statuses count
 
+        A copy counts until its letter is dropped or it reports another command, even if it has healed.
         A note that says `majority_is_wrong` stops writes in either row.
         """
         if note == self._disowned:
