@@ -348,7 +348,7 @@ class RunDirectory:
             mend = (
                 "first mend only the export or the restore of that version (keep any migration in it), run it with"
                 " --keep-log, and write once (if writes are refused, drop the dead letter before); it gets back what"
-                " the log still holds; if that read only goes by a clock, run the last version once with that flag"
+                " the log still holds; if that place holds no state, run the last version once with that flag"
                 f"{self._how_to_undo()}"
             )
             if found.version != cluster.versions[0].digest:
