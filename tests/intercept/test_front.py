@@ -85,6 +85,13 @@ async def test_a_get_that_a_field_makes_a_write_is_refused(door: Door, named: by
     assert (len(door.replica.submitted), len(door.replica.reads)) == (1, reads)
 
 
+@pytest.mark.parametrize(("ranges", "status"), [(b"items=0-0,2-2", 200), (b"bytes=0-9", 200), (b"Bytes=0-0,2-2", 400)])
+async def test_a_write_is_never_executed_without_its_range(door: Door, ranges: bytes, status: int) -> None:
+    """A DELETE may then remove everything."""
+    assert (await ask(door, b"DELETE /a", b"Range: " + ranges)).status == status
+    assert [ranges in call.head for call in door.replica.calls] == [True] * (status == 200)
+
+
 async def test_the_index_of_an_earlier_answer_asks_for_no_older_state(door: Door) -> None:
     await ask(door, b"GET /a", b"Outlive-Index: 0041")
     assert door.replica.reads[0].at_least == 41

@@ -24,7 +24,7 @@ from outlive import limits
 from outlive.intercept.connection import Respond
 from outlive.intercept.policy import Mode, Route, RoutePolicy
 from outlive.intercept.private import PrivatePath
-from outlive.protocols.canonical import canonical_call
+from outlive.protocols.canonical import canonical_call, has_several_ranges
 from outlive.protocols.fields import METHOD_OVERRIDES, PREFIX_FIELDS, SAFE_METHODS, Field, split_fields
 from outlive.protocols.keys import MEANT, fingerprint_of, is_key, scoped_key
 from outlive.protocols.problems import code_of, problem
@@ -271,6 +271,8 @@ def _refuse(request: Request, route: Route) -> Outcome | None:
         return _ORDERED_HEAD
     if (reads or request.method == b"DELETE") and _REQUEST_LINE.match(request.body):
         return _bad_field("The body begins like a request. A service that does not read it might execute it.")
+    if not reads and route.mode is Mode.ORDERED and has_several_ranges(request):  # without them it may do more
+        return _bad_field("A write may name one range of bytes at most: send a request for each.")
     if b"idempotency-key" not in values:
         if route.key_required and route.mode is Mode.ORDERED:
             return problem(400, "key_required", "An Idempotency-Key is required", "Send one, and the same on a retry.")

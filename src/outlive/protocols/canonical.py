@@ -5,7 +5,7 @@ that only Outlive sets are left out; Content-Length is what the body measures, X
 Via of us, and the Max-Forwards of OPTIONS counts down (RFC 9110 §7.6.2).
 
 What every copy executes asks for no compression: gzip writes the time into its answers, and some put chance there.
-Nor does it ask for several ranges.
+Nor does it ask for several ranges of bytes.
 """
 
 from __future__ import annotations
@@ -52,10 +52,15 @@ def read_bytes(call_head: bytes, index: int, body: bytes) -> bytes:
     return delivery_bytes(call_head, b"Outlive-Index: %d\r\nlog-index: %d\r\n" % (index, index), body)
 
 
+def has_several_ranges(request: Request) -> bool:
+    """Say whether it names several ranges of bytes. Those come with a random boundary, which no two copies share."""
+    ranges = request.get(b"range") if b"range" in request.values else None
+    return ranges is not None and b"," in ranges and b"bytes" in ranges.lower()
+
+
 def _left_out_everywhere(request: Request) -> frozenset[bytes]:
-    """Several ranges come with a random boundary, which no two copies share. A server may send the whole instead."""
-    several_ranges = b"range" in request.values and b"," in (request.get(b"range") or b"")
-    return _LEFT_OUT_EVERYWHERE | {b"range"} if several_ranges else _LEFT_OUT_EVERYWHERE
+    """A server may send the whole in place of ranges. A write with several never comes here: the front refuses it."""
+    return _LEFT_OUT_EVERYWHERE | {b"range"} if has_several_ranges(request) else _LEFT_OUT_EVERYWHERE
 
 
 def _forwarded_for(request: Request) -> bytes:
