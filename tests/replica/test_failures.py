@@ -67,7 +67,7 @@ async def test_no_write_follows_a_contract_read_whose_handler_may_still_store_it
         reads.take(Read(call(method=b"GET", path=b"/report"), ReadMode.STALE, 0, math.inf, replies.append))
         copy.deliver(1)
         await copy.ready(1)
-        assert copy.process.restarts == restarts
+        assert (copy.process.restarts, copy.pool.single_use) == (restarts, is_kept and restarts > 0)
     finally:
         await copy.close()
 

@@ -142,6 +142,7 @@ class Failures:
                 self.service_ended(saw_calls=True)
                 return f"the service has ended during a call: {failed.why}"
             if not self._applier.in_flight:
+                self._pool.single_use |= failed.fate is Fate.LOST  # a server that closes kept ones would do so again
                 return f"a read was cut off, and may yet store its index: {failed.why}"
             if self._applier.in_flight > 1 or failed.fate is Fate.LOST:
                 self._suspect_lost(failed.why)
