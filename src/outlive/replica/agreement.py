@@ -560,7 +560,7 @@ class Agreement:
             what = f"this log lacks the request that a majority has answered as command {difference.at}"
             raise outvoted(self._ledger.outvoted, what)
         if self._differs_at and difference.at >= self._differs_at:
-            self.on_wrong_past(difference.at)  # the rebuild that is under way may be for a later command
+            self.on_wrong_past(difference.at)  # a rebuild is under way, but its mark may stand after `_differs_at`
             return
         self._differs_at = difference.at
         self._note_for_omissions(*difference)

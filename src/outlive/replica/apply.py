@@ -409,11 +409,11 @@ class Applier:
         assert index == self.applied + len(self._sent) + 1, (index, self.applied)
         if verdict.letter is not None:
             self.sessions.keep(verdict.letter)
-        if verdict.outcome is None:
+        if verdict.outcome is None:  # it is executed
             self._send(turn, command)
-        elif verdict.final:
+        elif verdict.final:  # it is passed over, and that outcome is stored for retries
             self._finish(turn, command, verdict.outcome, verdict.digest)
-        else:
+        else:  # a note, a repeat or a refusal: no outcome is stored
             self.majority.rulings.remember(index, note_of(command), self.sessions, self.time_ms)
             self._record(turn, command, verdict.outcome, verdict.digest, replayed=verdict.replayed)
 

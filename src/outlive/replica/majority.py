@@ -281,9 +281,9 @@ class Majority:
         `outcome` is what a client gets. `digest` has the service's own status, so a success where that broke off. It is
         NOT_EXECUTED or UNKNOWN where there is no answer; those take the path of a success.
 
-        the service began a success                 it is told to the peers
+        the service began a 2xx                     it is told to the peers
         else a 5xx that `loading` may explain       it is withheld, and the copy is rebuilt
-        any other redirect, refusal or failure      it is told; the log names it if it may have succeeded before
+        any other status                            it is told; the log names it if it may have succeeded before
         """
         self._ledger.refuse_other_request(index, command.request_id)
         self._note_answer(Answered(index, command, outcome), digest)

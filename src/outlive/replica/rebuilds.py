@@ -26,8 +26,8 @@ LOADING = "; a service that loads needs --ready PATH"
 PASSING_REFUSAL = " (first look for a limit or a lock that goes by the clock, and not by Outlive-Time)"
 EARLIER_START = "its snapshot may lack state, so an earlier start is tried"
 DIFFERENCES_MAX = 3
-"""A copy that differs so often in a row, at whichever commands, can't be kept the same. At one command, twice is,
-if the two can be compared. While writes are refused, only that second rule holds."""
+"""A copy that differs so often in a row, at whichever commands, can't be kept the same.
+Two comparable differences at one command are enough. While writes are refused, only that second rule holds."""
 
 
 class Rebuilds:

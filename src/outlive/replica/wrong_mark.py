@@ -1,8 +1,8 @@
 """The mark on a copy that may hold something else than the majority, since a certain command.
 
-Only a `contract` service needs it. Any other is rebuilt at each start. This one goes on from its own state, and only
-tells how far it got. If that is as far as the mark, it is rebuilt instead (`starter`). So the mark has to outlive the
-sidecar.
+Only a `contract` service needs it. Any other is rebuilt at each start, so a mark on it does no harm. This one goes on
+from its own state, and only tells how far it got. If that is as far as the mark, it is rebuilt instead (`starter`).
+So the mark has to outlive the sidecar.
 
     set when                                                        by
     the copy differs, or holds a command that is set aside          `Recovery._on_difference`, `Majority._on_ruled`
