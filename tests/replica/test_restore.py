@@ -213,6 +213,18 @@ async def test_a_service_that_refuses_its_state_gets_the_one_before_and_then_the
         assert copy.keeper.kept == bodies(1, 20)
 
 
+async def test_the_pause_between_starts_begins_anew_with_each_earlier_snapshot(copy: Copy) -> None:
+    """Five snapshots that the service refuses kept a copy down for 35 s. Once all were tried, the pause may grow."""
+    made(copy.store, 1, b"1\n1")
+    made(copy.store, 2, b"2\n1\n2")
+    copy.deliver(1, 2, 3)
+    copy.ordering.trim(copy.ordering.base_at(1))
+    copy.keeper.refuse_put = 7
+    copy.run()
+    await copy.ready(3)
+    assert copy.process.backoff_resets == 1
+
+
 async def test_a_read_back_that_breaks_off_once_is_tried_again(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
     doubts = [None, Doubt("it was killed", certain=False, unread=True)]
     monkeypatch.setattr(copy.restorer, "_read_back", lambda snapshot: asyncio.sleep(0, doubts.pop()))

@@ -179,11 +179,17 @@ class Recovery:
     async def _start_service(self) -> None:
         """Return once a service stands at a known index, and has had its time to load."""
         pause = limits.BACKOFF_SECONDS_MIN
+        earliest: Index | None = None
         while True:
             if self.recheck is not None:
                 self.recheck.prepare_start()
             if await self.starter.start():
                 break
+            if earliest is None:
+                earliest = self.starter.began_with
+            elif self.starter.began_with < earliest:  # or each refused snapshot would cost more than the last
+                earliest, pause = self.starter.began_with, limits.BACKOFF_SECONDS_MIN
+                self._service.reset_backoff()
             await asyncio.sleep(pause)
             pause = min(2 * pause, limits.BACKOFF_SECONDS_MAX)
         with contextlib.suppress(TimeoutError):
