@@ -14,6 +14,7 @@ from tests.replica.parts import Held, Request, TinyService, hang, http, raw, unt
 from tests.replica.test_upstream import GET, POST, Connect, ask
 
 from outlive import limits
+from outlive.replica import calls
 from outlive.replica.calls import CallFailed
 from outlive.replica.heartbeat import Heartbeat
 from outlive.types import Outcome
@@ -169,3 +170,26 @@ async def test_a_service_that_drops_a_slow_read_is_asked_once_more(monkeypatch: 
     assert not copy.process.restarts
     beating.cancel()
     await copy.close()
+
+
+async def test_a_close_after_a_stall_is_not_taken_for_a_close_at_once(
+    service: TinyService, connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The server's timeout has run on meanwhile, and its handler may still be at work."""
+    monkeypatch.setattr(limits, "STALL_SECONDS_MAX", 0.1)
+    monkeypatch.setattr(limits, "SERVICE_WATCH_SECONDS", 0.02)
+    monkeypatch.setattr(calls, "SERVER_TIMEOUT_SECONDS_MIN", 0.4)
+    monkeypatch.setattr(limits, "SERVICE_IDLE_SECONDS_MAX", 60)
+    one = connect(service)
+    await ask(one)
+
+    async def stall_and_close(request: Request, writer: asyncio.StreamWriter) -> None:
+        for _ in range(5):
+            time.sleep(0.1)  # noqa: ASYNC251 - the event loop stands still
+        await until(lambda: one.waiting_seconds < 0.2)
+        writer.close()
+
+    service.answer = stall_and_close
+    answer = await ask(one)
+    assert isinstance(answer, CallFailed)
+    assert answer.may_still_run

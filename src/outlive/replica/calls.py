@@ -139,7 +139,8 @@ class Connection(asyncio.Protocol):
         """Requests of this turn of the loop: one write, and one wake-up of the service, for all of them."""
         self.moved_at = self._loop.time()
         """When the connection last came into use, or brought an answer."""
-        self._opened_at = self.moved_at
+        self._began_at = self.moved_at
+        """When it was opened, or taken up again. No stall moves this, for the server's own timeout runs on."""
         self._events_seen_at = float("-inf")
         """When the answer under way was first seen to be a stream of events."""
         self._early = b""
@@ -190,6 +191,8 @@ class Connection(asyncio.Protocol):
             self._retired = True  # some services send the body all the same, which would begin the next answer
         if not self._calls:
             self.moved_at = self._loop.time()
+            if self._used:
+                self._began_at = self.moved_at
             self._write(data)
         else:
             if not self._unsent:
@@ -337,16 +340,17 @@ class Connection(asyncio.Protocol):
         if self._finishing is not None:
             self._finish(self._finishing)
             return
-        try:  # any body may be unread here: unlike in `_fate_after`, the service has said itself that it refuses
+        at_once = exc is None and self._loop.time() - self._began_at < SERVER_TIMEOUT_SECONDS_MIN
+        lost = self._fate_without_answer(closed_at_once=at_once)
+        try:  # after a refusal, a reset is put down to the unread body: the service has said itself that it refuses
             outcome = self._parser.eof(unread=exc is not None and self._body_bytes > 0)
         except BadResponse as error:
-            status, lost = self._parser.status, self._fate_after(exc)
+            status = self._parser.status
             is_broken = status >= 200 or (self._answering and lost is Fate.UNANSWERED)  # a timeout may follow a 103
-            at_once = exc is None and self._loop.time() - self.moved_at < SERVER_TIMEOUT_SECONDS_MIN
             self._fail(CallFailed(Fate.BROKEN if is_broken else lost, str(error), status, at_once))
             return
         if outcome is None:
-            self._fail(CallFailed(self._fate_after(exc), "the service closed the connection without an answer"))
+            self._fail(CallFailed(lost, "the service closed the connection without an answer"))
         elif len(self._calls) != 1:
             self._fail(CallFailed(Fate.LOST, LAST_TOO_EARLY))
         else:
@@ -364,7 +368,7 @@ class Connection(asyncio.Protocol):
         """
         return bool(self._parser.status) or (self._parser.started and not self._used)
 
-    def _fate_after(self, error: Exception | None) -> Fate:
+    def _fate_without_answer(self, *, closed_at_once: bool) -> Fate:
         """Judge the end of a connection that has brought no answer to its call.
 
         the first row that holds              the likely cause                          fate
@@ -378,8 +382,7 @@ class Connection(asyncio.Protocol):
         """
         if self._used:
             return Fate.LOST
-        is_soon = self._loop.time() - self._opened_at < SERVER_TIMEOUT_SECONDS_MIN
-        return Fate.UNANSWERED if is_soon and error is None else Fate.CUT_OFF
+        return Fate.UNANSWERED if closed_at_once else Fate.CUT_OFF
 
     def _fail(self, failed: CallFailed) -> None:
         """End the connection, and with it the calls: the first of them as `failed`, any others as LOST."""
