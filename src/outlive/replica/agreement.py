@@ -293,7 +293,7 @@ class Agreement:
             self._ledger.put(index, excused(digest, lost=True))
 
     def failure_if_left_out(self, index: Index) -> bytes:
-        """Return the agreed digest of a command that a replay has to leave out; nothing if it is to be executed."""
+        """Return the digest on record of a command that a replay has to leave out; nothing if it is to be executed."""
         return self.omissions.failure_for(index, self._ledger.get(index))
 
     def given(self, index: Index) -> bytes:
@@ -579,8 +579,8 @@ class Agreement:
                 self.scanning = None
                 self.on_wrong_answer(difference)
 
-    def _note_for_omissions(self, index: Index, ours: bytes, agreed: bytes) -> None:
-        self.omissions.note_answer(index, ours, agreed, excused=index in self.excuses)
+    def _note_for_omissions(self, index: Index, ours: bytes, on_record: bytes) -> None:
+        self.omissions.note_answer(index, ours, on_record, excused=index in self.excuses)
 
     def _skip(self, index: Index) -> None:
         """Take everything up to `index` as agreed, though it is not known what the answers were.

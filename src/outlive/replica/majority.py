@@ -78,7 +78,7 @@ class MajorityOptions(NamedTuple):
 Blame = Literal["copy", "request", "nobody"]
 """
     copy      the majority gave another answer; only this counts towards giving the copy up
-    request   it had failed at most copies, and a later replay may leave it out (see `omissions`)
+    request   a failure is on record for it, and a later replay may leave it out (see `omissions`)
     nobody    anything else, such as a command that is set aside, a withheld 5xx, a forgotten answer, or a retrial
 """
 
@@ -103,7 +103,8 @@ class Trouble(NamedTuple):
     """Short hashes of the answer's parts."""
     time_ms: int = 0
     """Of the request."""
-    agreed_status: int = 0
+    status_on_record: int = 0
+    """Of the answer that this copy is held to: see `WrongAnswer.on_record`."""
 
     @property
     def name(self) -> str:
@@ -455,27 +456,27 @@ class Majority:
         return range(self.agreement.excuses.last + 1, self.agreement.confirmed + 1)
 
     def _on_wrong_answer(self, difference: WrongAnswer) -> None:
-        index, ours, agreed = difference
-        if agreed == NOT_EXECUTED:
+        index, ours, on_record = difference
+        if on_record == NOT_EXECUTED:
             self._replace_lost_ruling(index)
-        if agreed in (UNKNOWN, NOT_EXECUTED):
-            self.on_rebuild(Trouble(index, FORGOTTEN if agreed == UNKNOWN else SET_ASIDE, blame="nobody"))
+        if on_record in (UNKNOWN, NOT_EXECUTED):
+            self.on_rebuild(Trouble(index, FORGOTTEN if on_record == UNKNOWN else SET_ASIDE, blame="nobody"))
             return
-        if index > self.agreement.agreed and is_weakened(agreed):
+        if index > self.agreement.agreed and is_weakened(on_record):
             self.rulings.report(index, "operator")  # it has no vote there, and would be rebuilt for ever
         answered = self.answered(index)
         command = None if answered is None or answered.command.is_note else answered.command
         parts = {} if answered is None or command is None else self.digest_of.parts(answered.outcome)
         trouble = Trouble(
             index,
-            IN_A_REPLAY if index in self.rulings.retrials else differing_part(ours, agreed, parts),
+            IN_A_REPLAY if index in self.rulings.retrials else differing_part(ours, on_record, parts),
             blame=self._blame_for(index),
-            transient=may_be_transient(agreed, ours),
+            transient=may_be_transient(on_record, ours),
             status=client_status(ours),
             # The old statuses after a request that an operator took back are gone, so any difference may be a loss.
-            undone=is_undone(agreed, ours, parts) or self.rulings.is_set_aside_note(index),
+            undone=is_undone(on_record, ours, parts) or self.rulings.is_set_aside_note(index),
             parts=parts,
-            agreed_status=status_of(agreed),
+            status_on_record=status_of(on_record),
         )
         if command is not None:
             trouble = trouble._replace(request=command.head, body=command.body, time_ms=command.time_ms)

@@ -18,6 +18,7 @@ replay. 9 need not wait, since a 503 seldom comes of another command. `choose` h
 So a failure that is answered alike keeps its effect. One that is left out does not, whatever its status, and nothing
 here can tell whether it had one. That is why the operator is warned (`Majority.first_left_out`).
 
+A copy's own earlier 5xx counts the same while nothing is agreed there, for it may not answer twice (`failure_for`).
 A success whose answer broke off is no failure, though its client got 502 (`broken_off`).
 
 The choice is not on disk: a replay finds it again. A `contract` service that can't be emptied has no second replay.
@@ -45,7 +46,7 @@ ONE_BY_ONE_MAX = 3
 def choose(found: Mapping[Index, int], left_out: Iterable[int]) -> set[Index]:
     """Return which of the failures that went otherwise in a replay are left out of the next. The others have to wait.
 
-    `found` has their agreed statuses, and `left_out` those of the commands that are left out already.
+    `found` has their statuses on record, and `left_out` those of the commands that are left out already.
     """
     unavailable = {index for index, status in found.items() if status == 503}
     # What follows a 503 that this replay has executed may rest on that.
@@ -55,9 +56,9 @@ def choose(found: Mapping[Index, int], left_out: Iterable[int]) -> set[Index]:
 
 
 class Finding(NamedTuple):
-    """An agreed failure that went otherwise in a replay."""
+    """A failure on record that went otherwise in a replay."""
 
-    agreed_status: int
+    status: int
     may_be_accident: bool
     """It did not succeed here either. That may be this copy's own trouble, so it has to happen twice."""
 
@@ -79,7 +80,7 @@ class Omissions:
         self._left_out: dict[Index, int] = {}
         """All of `_chosen`, and what a `contract` service is spared without a try; with the status of the failure."""
 
-    def failure_for(self, index: Index, agreed: bytes) -> bytes:
+    def failure_for(self, index: Index, on_record: bytes) -> bytes:
         """Return the failure that stands for a command which is left out; nothing if it is to be executed.
 
         A failure may have been this copy's earlier answer, and not agreed yet. If the majority then gave another
@@ -87,12 +88,12 @@ class Omissions:
         """
         if index in self.chosen_by_drill:
             return SAID_503  # any 5xx will do: a drill does not tell them apart
-        return agreed if self._left_out.get(index) == status_of(agreed) else b""
+        return on_record if self._left_out.get(index) == status_of(on_record) else b""
 
-    def note_answer(self, index: Index, ours: bytes, agreed: bytes, *, excused: bool) -> None:
+    def note_answer(self, index: Index, ours: bytes, on_record: bytes, *, excused: bool) -> None:
         """Take what this copy answered to a command that has an answer on record.
 
-        agreed                      here                   it is left out
+        on record                   here                   it is left out
         anything                    the same               no, and an earlier accident is forgotten
         anything                    forgotten, or unsent   no: nothing was seen
         5xx                         success                yes
@@ -103,12 +104,12 @@ class Omissions:
         """
         if ours in (UNKNOWN, NOT_EXECUTED):
             return
-        status = status_of(agreed)
-        if ours == agreed:
+        status = status_of(on_record)
+        if ours == on_record:
             self._found_before.discard(index)
-        elif is_made_good(agreed, ours):
+        elif is_made_good(on_record, ours):
             self._found[index] = Finding(status, may_be_accident=is_failure(ours))
-        elif excused and is_failure(agreed) and status_of(ours) != status:
+        elif excused and is_failure(on_record) and status_of(ours) != status:
             self._found[index] = Finding(status, may_be_accident=False)
 
     def note_no_answer(self, index: Index, status: int) -> None:
@@ -122,7 +123,7 @@ class Omissions:
     def restart(self, start: Index) -> None:
         """Decide on the findings of the last replay. The next one begins after the command at `start`."""
         found, self._found = self._found, {}
-        statuses = {index: finding.agreed_status for index, finding in found.items()}
+        statuses = {index: finding.status for index, finding in found.items()}
         for index in sorted(choose(statuses, (status for at, status in self._left_out.items() if at > start))):
             if found[index].may_be_accident and index not in self._found_before:
                 self._found_before.add(index)
@@ -133,5 +134,5 @@ class Omissions:
         self.in_this_replay = sorted(index for index in self._chosen if index > start)
 
     def leave_out(self, index: Index, status: int) -> None:
-        """Have replays pass over a command whose agreed answer has this status."""
+        """Have replays pass over a command whose answer on record has this status."""
         self._left_out[index] = status

@@ -21,7 +21,10 @@ from outlive.types import Index
 
 log = structlog.get_logger(room="replica")
 
-UNLESS = ": unless that passes, it becomes a dead letter in a few minutes; if a new version began this, go back"
+UNLESS = (
+    ": unless that passes, it becomes a dead letter in a few minutes; if a new version began this, run the old one"
+    " again (without snapshots, with --keep-log)"
+)
 LOADING = "; a service that loads needs --ready PATH"
 PASSING_REFUSAL = " (first look for a limit or a lock that goes by the clock, and not by Outlive-Time)"
 EARLIER_START = "its snapshot may lack state, so an earlier start is tried"
@@ -84,7 +87,10 @@ class Rebuilds:
         return f"{trouble.command}: {why}"
 
     def _wait_longer(self, now: float) -> None:
-        """Pause for as long as the service has failed so far, so that each start gets more than twice the time."""
+        """Pause for all the time since the first such failure, so that each start gets more than twice the time.
+
+        Failures at other commands count too: a service may load in stages. That at most doubles the time it is away.
+        """
         self.pause = min(max(now - self._failing_since, limits.BACKOFF_SECONDS_MIN), limits.LOADING_SECONDS_MAX)
 
     def _is_one_too_many(self, trouble: Trouble) -> bool:
@@ -115,7 +121,7 @@ class Rebuilds:
         moving = _moving_part(self._last, trouble)
         differing = moving or trouble.why
         by_chance = moving and trouble.at != self._repeated_at
-        if trouble.agreed_status in TRY_LATER:
+        if trouble.status_on_record in TRY_LATER:
             differing += PASSING_REFUSAL  # the causes below stay: a quota or a lock may be state as well
         if 0 < self._majority.first_omission < trouble.at:
             differing += AFTER_AN_OMISSION
