@@ -287,7 +287,7 @@ def test_status_repeats_that_the_cross_check_came_to_no_result() -> None:
     ("results", "lines"),
     [
         (("none", "off"), [view.NO_DRILL]),
-        (("passed", "passed", "none"), ["the last restore drill passed, up to command 2"]),
+        (("passed", "passed", "none"), ["a restore drill has passed, up to command 2"]),
         (("passed", "failed"), []),
         (("off",), []),
     ],

@@ -180,7 +180,7 @@ def last_drill(rows: Sequence[Row]) -> list[str]:
     if not results or results - {"none", "passed"} or all(row["state"] != "ready" for row in rows):
         return []
     passed = [drill["compared"] for drill in drills if drill["result"] == "passed"]
-    lines = [f"the last restore drill passed, up to command {max(passed)}"] if passed else []
+    lines = [f"a restore drill has passed, up to command {max(passed)}"] if passed else []
     lines += [f"a restore drill is running at {row['name']}" for row in rows if _drill(row).get("under_way")]
     return lines or [NO_DRILL]
 

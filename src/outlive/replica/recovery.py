@@ -50,7 +50,7 @@ from outlive.types import Index, Slot
 log = structlog.get_logger(room="replica")
 
 State = Literal["starting", "replaying", "ready", "lagging", "down"]
-OTHER_START = "a snapshot leads further, or the one that it started from was put aside"
+OTHER_START = "a newer snapshot has come, or the one that it started from was put aside"
 
 
 class Recovery:
