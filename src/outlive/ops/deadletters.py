@@ -342,7 +342,8 @@ _WOULD_LOSE = problem(
     409,
     "would_lose",
     "Most copies have failed at an acknowledged write when they executed it again",
-    "mend that first, or the write is lost; then drop it with --force (?force=true)",
+    "mend that first, or the write is lost; it is mended if `outlive status` shows all replicas ready again; then"
+    " drop it with --force (?force=true)",
 )
 _WOULD_RESTORE = problem(
     409,
