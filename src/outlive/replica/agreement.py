@@ -190,7 +190,7 @@ class Agreement:
         passed it by   an answer that is not agreed        the ledger is cut there: it was set aside since
         anything       nothing, or what this `completes`   the answer is kept and told; `_adopt` compares it later
         anything       another answer                      the copy is wrong; `contract`: see `_use_up_retry`
-        anything       the same answer                     the file is brought up to date, and the answer may leave
+        anything       the same answer                     the file is brought up to date; it may leave once agreed
         """
         assert index == self.executed + 1, (index, self.executed)
         self.executed = index
@@ -213,7 +213,7 @@ class Agreement:
         else:
             self._note_for_omissions(index, digest, kept)
             if not (self._closed or self._ledger.failure):  # a replay would try the whole file at each command
-                self._ledger.write_agreed(self.agreed)  # the peers were quicker, so the answer may leave at once
+                self._ledger.write_agreed(self.agreed)  # if the peers were quicker, the answer may leave at once
 
     def _use_up_retry(self, index: Index, digest: bytes) -> bool:
         """Count a 5xx at a command whose answer most copies have forgotten. Return True if it is the first one here.

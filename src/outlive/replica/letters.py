@@ -132,7 +132,7 @@ def refusal_for(letter: Letter) -> Outcome:
         hint = f"it had no effect, unless an operator has retried it since: `outlive deadletter show {letter.index}`"
         return problem(502, "set_aside", letter.why, hint)
     hint = (
-        f"{_way_out(letter)}; this attempt was not executed: send it again after the drop, under a new key if it then"
+        f"{_way_out(letter)}; this attempt had no effect: send it again after the drop, under a new key if it then"
         " comes back with `Idempotency-Replayed: true`"
     )
     title = letter.why
