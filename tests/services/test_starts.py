@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import signal
 import subprocess
 import sys
@@ -155,6 +156,22 @@ def unread_bytes(url: str) -> int:
     """Return how much has come to a port that nobody has read yet, see proc_net(5)."""
     rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
     return sum(int(row[4][9:], 16) for row in rows if row[1].endswith(f":{urlsplit(url).port:04X}"))
+
+
+def test_a_worker_that_outlives_its_sidecar_stores_no_half_of_a_body(services: Services, tmp_path: Path) -> None:
+    """It would store the index too, and a `contract` service is believed."""
+    command = (sys.executable, "-m", "gunicorn", "-c", "uploads.py", "-b", "127.0.0.1:{port}", "uploads:app")
+    uploads = services.start(command, "--state", "contract", project=services.project("uploads.py"))
+    victim, other = uploads.replica("r2"), uploads.replica("r1")
+    busy = tmp_path / str(urlsplit(victim.app_url).port)
+    busy.touch()
+    with PersistentClient([other.client_url]) as client:
+        stored = json.loads(client.write("/", b"x" * limits.BODY_BYTES_MAX, X_Busy=str(tmp_path)).body)
+    eventually(lambda: unread_bytes(victim.app_url), 5, "a part of the body waits")
+    uploads.kill("r2", "sidecar")
+    busy.unlink()
+    uploads.wait_ready()
+    assert states(uploads, "/") == [stored] * 3
 
 
 def test_several_workers_are_warned_of(services: Services) -> None:
