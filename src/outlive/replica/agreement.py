@@ -1,7 +1,7 @@
 """Answers by majority: which answers the copies agree on, and who differs.
 
 Every copy tells the others the digest of each answer, in index order. An index is *agreed* once a majority of the
-present voters told the same digest, and everything before it is agreed too. Answers, snapshots and reads of mode `read`
+current voters told the same digest, and everything before it is agreed too. Answers, snapshots and reads of mode `read`
 leave this replica only when each command that they rest on is agreed, and this copy gave the agreed answer.
 
     this copy gave another answer than the majority,    `on_wrong_answer`: it has to leave service and be rebuilt

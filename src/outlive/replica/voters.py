@@ -1,6 +1,6 @@
 """How an agreed answer outlasts changes of the voters.
 
-Answers are counted among the present voters, and majorities two changes apart need not share a copy. The log is safe
+Answers are counted among the current voters, and majorities two changes apart need not share a copy. The log is safe
 from that, since each change is chosen after all that came before it. Answers are agreed later, beside the log, so they
 need two rules of their own:
 
@@ -23,7 +23,7 @@ from outlive.types import Index, Membership, ReplicaId
 
 
 class Voters:
-    """What replica `me` can tell of the present voters and earlier ones, from the log and from what `peers` told."""
+    """What replica `me` can tell of the current voters and earlier ones, from the log and from what `peers` told."""
 
     def __init__(self, me: ReplicaId, ahead: ReadLog, ledger: KeptLedger, peers: Peers) -> None:
         self._me = me

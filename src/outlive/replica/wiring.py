@@ -6,6 +6,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     ordering      entries delivered                    LogAhead, which reads them first
     ordering      a snapshot needed to go on           Transfer
     LogAhead      news in the log                      Applier, which executes as far as that reaches
+    LogAhead      a note in the log                    Rulings, which may set a command aside for it
     Applier       a command applied                    AnswerDesk, which has the client waiting
     Applier       how far it has got                   Reads, which lets those go that waited for it
     Applier       a call without a proper answer       Failures, for Recovery
