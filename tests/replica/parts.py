@@ -367,6 +367,9 @@ class Process:
     async def wait_ended(self) -> None:
         await self._dead.wait()
 
+    def send_kill(self) -> None:
+        """`end` follows before the loop turns, so a service in this process can do nothing in between."""
+
     async def end(self) -> None:
         if not self._dead.is_set():
             await self.kill()

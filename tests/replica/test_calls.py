@@ -115,32 +115,3 @@ async def test_an_answer_that_comes_before_the_call_is_its_answer() -> None:
         connection.call(post(b""), b"POST", answers.append)
         await until(lambda: answers)
     assert answers == [Outcome(503, b"", b"busy")]
-
-
-async def test_half_a_body_does_not_end_like_a_whole_one() -> None:
-    """Django takes what has come for the body, and a `contract` service stores it with the index.
-
-    The kernel ends the connection of a sidecar that is killed as it does here.
-    """
-    answers: list[Answer] = []
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        connection = await connection_to(listener, depth=1)
-        with listener.accept()[0] as served, served.makefile("rb") as received:
-            connection.call(post(b"x" * (32 << 20)), b"POST", answers.append)
-            connection.abort()
-            await until(lambda: answers)
-            with pytest.raises(ConnectionResetError):
-                received.read()
-
-
-async def test_the_connection_of_a_large_call_that_was_answered_ends_in_order() -> None:
-    """Many servers log each reset."""
-    answers: list[Answer] = []
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        connection, request = await connection_to(listener, depth=1), post(b"x" * 10_000)
-        with listener.accept()[0] as served, served.makefile("rb") as received:
-            connection.call(request, b"POST", answers.append)
-            served.sendall(http(b"stored"))
-            await until(lambda: answers)
-            connection.abort()
-            assert await asyncio.to_thread(received.read) == request

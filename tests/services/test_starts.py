@@ -158,7 +158,7 @@ def unread_bytes(url: str) -> int:
     return sum(int(row[4][9:], 16) for row in rows if row[1].endswith(f":{urlsplit(url).port:04X}"))
 
 
-def test_a_worker_that_outlives_its_sidecar_stores_no_half_of_a_body(services: Services, tmp_path: Path) -> None:
+def test_no_worker_outlives_its_sidecar_to_store_half_of_a_body(services: Services, tmp_path: Path) -> None:
     """It would store the index too, and a `contract` service is believed."""
     command = (sys.executable, "-m", "gunicorn", "-c", "uploads.py", "-b", "127.0.0.1:{port}", "uploads:app")
     uploads = services.start(command, "--state", "contract", project=services.project("uploads.py"))

@@ -13,7 +13,6 @@ import errno
 import os
 import re
 import socket
-import struct
 from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar, cast
@@ -28,8 +27,6 @@ BODILESS_METHODS = frozenset((*SAFE_METHODS, b"DELETE"))
 READ_WITH_HEAD_BYTES = 4096
 """A server that closes with more of a body unread resets the connection. That cuts a large answer at some copies and
 not at others, so it is not told to close then."""
-SENT_WHOLE_BYTES = 4096
-"""The smallest send buffer takes so much at once. Of a larger call, only a part may be out when this process dies."""
 FINISH_SECONDS = 1.0
 """Where nothing tells when the service is done with a call, it is once nothing has come for so long."""
 SERVER_TIMEOUT_SECONDS_MIN = 1.0
@@ -153,7 +150,6 @@ class Connection(asyncio.Protocol):
         """It has brought an answer."""
         self._body_bytes = 0
         """Of the last call."""
-        self._ends_by_reset = False
         self._retired = False
         """No other call may follow here: the service was told so, may send too much, or is left to finish."""
 
@@ -193,8 +189,6 @@ class Connection(asyncio.Protocol):
                 data = data.replace(b"\r\n", b"\r\nConnection: close\r\n", 1)
         if method == b"HEAD":
             self._retired = True  # some services send the body all the same, which would begin the next answer
-        if len(data) > SENT_WHOLE_BYTES:
-            self._end_by_reset(True)
         if not self._calls:
             self.moved_at = self._loop.time()
             if self._used:
@@ -233,24 +227,6 @@ class Connection(asyncio.Protocol):
         self._aborted = True
         if self._transport is not None:
             self._transport.abort()
-
-    def _end_by_reset(self, resets: bool) -> None:
-        """Choose how the kernel ends the connection when it is dropped, or this process dies.
-
-        After an orderly end, Django and `http.server` take half a body for the whole. A `contract` service would store
-        that with its index, and be believed. A reset makes their read fail.
-        """
-        self._ends_by_reset = resets
-        self._set_option(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0))
-
-    def _set_option(self, level: int, option: int, value: int | bytes) -> None:
-        own = None if self._transport is None else self._transport.get_extra_info("socket")
-        if own is not None:  # a simulated connection has none
-            own.setsockopt(level, option, value)
-
-    @property
-    def _has_sent_all(self) -> bool:
-        return not (self._unsent or (self._transport is not None and self._transport.get_write_buffer_size()))
 
     def _take_early(self, data: bytes) -> None:
         if self._transport is not None and not self._transport.is_closing():
@@ -298,8 +274,6 @@ class Connection(asyncio.Protocol):
                     self._fail(CallFailed(Fate.LOST, LAST_TOO_EARLY))
                     return
                 self.moved_at = self._loop.time()
-                if self._ends_by_reset and self._has_sent_all:
-                    self._end_by_reset(False)
                 if self._may_still_be_at_work(outcome) and self._transport is not None:
                     self._let_finish(outcome)
                     # We end our side and keep reading. So what it makes of an unread body comes before the next call.
@@ -354,7 +328,9 @@ class Connection(asyncio.Protocol):
         Many services send the head of an answer by itself, and the body only once that is acknowledged (Nagle's
         algorithm), which the kernel puts off for 40 ms.
         """
-        self._set_option(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+        own = None if self._transport is None else self._transport.get_extra_info("socket")
+        if own is not None:  # a simulated connection has none
+            own.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Learn what the end of the connection means for the calls on it."""

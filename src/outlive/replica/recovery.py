@@ -157,6 +157,7 @@ class Recovery:
                     self._applier.stop()
                 else:
                     self._applier.lose()
+                self._service.send_kill()  # first, or it would see a call cut short: see `tripwire`
                 self._lane.reset()
                 self._pool.reset()
                 await self._service.end()

@@ -1,9 +1,9 @@
 """The service's process: started, watched and restarted as our child.
 
-A child dies with its sidecar. It may be several processes, and the end of any that listened once it was ready is its
-end (see `listeners`): on its own port, or on any if its state may be in memory. All that it has started is killed
-with it (see `processes`), by the next sidecar if need be. Otherwise whoever still listens on the port could be taken
-for the fresh service.
+A child dies with its sidecar, and so does its process group (see `tripwire`). It may be several processes, and the end
+of any that listened once it was ready is its end (see `listeners`): on its own port, or on any if its state may be in
+memory. All that it has started is killed with it (see `processes`), by the next sidecar if need be. Otherwise whoever
+still listens on the port could be taken for the fresh service.
 """
 
 from __future__ import annotations
@@ -13,8 +13,6 @@ import contextlib
 import errno
 import itertools
 import math
-import os
-import signal
 import subprocess
 import time
 from collections import deque
@@ -44,6 +42,7 @@ from outlive.replica.listeners import (
 from outlive.replica.place import Place
 from outlive.replica.processes import MARK, Processes, is_busy, signal_name
 from outlive.replica.strangers import Strangers, listening_sockets
+from outlive.replica.tripwire import Tripwire
 
 log = structlog.get_logger(room="replica")
 
@@ -108,6 +107,10 @@ class Service(Protocol):
         """Return once the process has died."""
         ...
 
+    def send_kill(self) -> None:
+        """Have it execute nothing from now on, without waiting for its end."""
+        ...
+
     async def end(self) -> None:
         """Return once the process runs no more: whatever it was sent, it will not execute."""
         ...
@@ -160,6 +163,7 @@ class ChildService:
         self._ready = ready
         self._start_seconds = start_seconds
         self._process: asyncio.subprocess.Process | None = None
+        self._tripwire = Tripwire()
         self._lives = Lives()
         self._servers: list[int] = []
         """The processes that listened on the service's port when it came up."""
@@ -335,12 +339,14 @@ class ChildService:
                 log.warning(UNWATCHED, pid=unwatched[0], hint=START_WORKER)
         return now
 
+    def send_kill(self) -> None:
+        """Kill the group that the child leads, whether we may look at it or not, and even if the child has ended."""
+        self._tripwire.trip()
+
     async def end(self) -> None:
         """Kill all that belongs to it, and reap the child."""
         if self._process is not None:
-            if self._process.returncode is None:
-                with contextlib.suppress(ProcessLookupError, PermissionError):
-                    os.killpg(self._process.pid, signal.SIGKILL)  # it leads a group, whether we may look at it or not
+            self.send_kill()
             await asyncio.to_thread(self._processes.kill)
             await self._process.wait()
         self._lives.close()
@@ -360,6 +366,7 @@ class ChildService:
             await prepare()
         self._process = await self._spawn()
         self.pid = self._process.pid
+        self._tripwire.aim(self.pid)
         self._lives = Lives()
         self._lives.add(self.pid)
 

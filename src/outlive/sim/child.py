@@ -75,11 +75,15 @@ class Child:
         """Return once it has died."""
         await self._ended.wait()
 
-    async def end(self) -> None:
-        """Kill it."""
+    def send_kill(self) -> None:
+        """Kill it: that takes no time here."""
         if self.program is not None:
             self.program.kill()
             self.program = None
+
+    async def end(self) -> None:
+        """Kill it."""
+        self.send_kill()
 
     async def close(self) -> None:
         """Kill it."""

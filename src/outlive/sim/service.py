@@ -327,10 +327,6 @@ class Connection(asyncio.Transport):
         """Say that this can be said."""
         return True
 
-    def get_write_buffer_size(self) -> int:
-        """Return 0: all is sent at once."""
-        return 0
-
     def is_closing(self) -> bool:
         """Say whether this end was closed, or knows that the other one was."""
         return self._closing
