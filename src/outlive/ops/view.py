@@ -96,6 +96,7 @@ LEFT_OUT = (
 )
 ONE_READER = "%s answers all reads meanwhile; to see what another copy holds, ask its app port (`outlive ps`)"
 UNDECIDED_HINT = "a copy that is away or behind may settle it; else see `outlive deadletter list`"
+RESTARTS = "restarts of the service (%s), after a fault or for a peer's snapshot: `outlive logs` says which"
 NO_DRILL = "no replica has finished a restore drill since its last start: one begins after two new snapshots"
 NOBODY_RESTORED = (
     "no copy serves: if a new version can't take the old one's state,"
@@ -171,7 +172,7 @@ def progress(rows: Sequence[Row]) -> list[str]:
 def restarts(rows: Sequence[Row]) -> list[str]:
     """Where a service by requests has ended or was rebuilt. Once it is back, nothing else would show that."""
     counts = [f"{row['name']}: {row['restarts']}" for row in rows if row.get("restarts") and "executes" not in row]
-    return [f"restarts of the service ({', '.join(counts)}): `outlive logs` says why"] if counts else []
+    return [RESTARTS % ", ".join(counts)] if counts else []
 
 
 def last_drill(rows: Sequence[Row]) -> list[str]:
