@@ -9,7 +9,7 @@ import struct
 
 import pytest
 from tests.replica.alone import Copy, misbehave_at
-from tests.replica.parts import Answer, Request, batch_of, call, command, hang, hang_up, until
+from tests.replica.parts import Answer, Request, batch_of, call, command, hang, hang_up, http, until
 from tests.replica.test_starter import saves_its_index
 
 from outlive.replica import calls
@@ -68,6 +68,36 @@ async def test_no_write_follows_a_contract_read_whose_handler_may_still_store_it
         copy.deliver(1)
         await copy.ready(1)
         assert (copy.process.restarts, copy.pool.single_use) == (restarts, is_kept and restarts > 0)
+    finally:
+        await copy.close()
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+async def test_a_contract_service_whose_call_is_reset_is_not_believed_though_no_peer_has_answered_yet(
+    is_kept: bool,
+) -> None:
+    """FastAPI answers such a hang-up with a 400 that nobody hears, and the index of a refusal is stored."""
+    copy, index, kept, resets = Copy("contract"), [0], list[bytes](), [b"2"]
+
+    def empty() -> None:
+        index[0], kept[:] = 0, []
+
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        index[0] = int(request.fields.get("log-index", index[0]))
+        if request.body in resets:
+            resets.clear()
+            await reset(request, writer)
+            return
+        if request.line.startswith("POST"):
+            kept.append(request.body)
+        writer.write(http(b'{"index": %d}' % index[0], fields=b"" if is_kept else b"Connection: close\r\n"))
+
+    copy.tiny.answer, copy.process.forget, copy.recovery.starter.can_be_emptied = respond, empty, lambda: True
+    copy.run()
+    copy.deliver(1, 2, 3)
+    try:
+        await copy.ready(3)
+        assert kept == [b"1", b"2", b"3"]
     finally:
         await copy.close()
 

@@ -145,7 +145,7 @@ class Failures:
                 self._pool.single_use |= failed.fate is Fate.LOST  # a server that closes kept ones would do so again
                 return f"a read was cut off, and may yet store its index: {failed.why}"
             if self._applier.in_flight > 1 or failed.fate is Fate.LOST:
-                self._suspect_lost(failed.why)
+                self._suspect_lost(failed)
                 return failed.why
             if failed.fate is Fate.CUT_OFF and self._needs_second_try():
                 self._suspect_cut_off()
@@ -173,12 +173,12 @@ class Failures:
         if saw_calls:
             self._suspect("ended")
 
-    def _suspect_lost(self, why: str) -> None:
+    def _suspect_lost(self, failed: CallFailed) -> None:
         """The calls of a living service may have been executed or not. Alone on a rebuilt one it will show."""
-        self._distrust_index()
+        self._distrust_index(was_cut_off=failed.may_still_run)
         self._suspect("ended")  # a lost connection counts as that, too
         if not (self._lane.single_use or self._lane.has_just_woken):
-            log.warning("each call gets a connection of its own from now on", why=why)
+            log.warning("each call gets a connection of its own from now on", why=failed.why)
             self._lane.single_use = True  # so that the failure of a connection is that of its call
             self.on_single_use()
 
@@ -193,7 +193,7 @@ class Failures:
         if status := agreement.server_errors(index, index).get(index):
             agreement.omissions.note_no_answer(index, status)
             self._reset_penalties()
-        self._distrust_index()
+        self._distrust_index(was_cut_off=True)
         self._suspect("ended")  # its connection, if not the service
 
     def hung_by_itself(self) -> str:
@@ -236,15 +236,16 @@ class Failures:
             hint = HINT_AFTER_503
         return f"{why} to {request_line(command.head)}, command {index}, which was answered before: {hint}"
 
-    def _distrust_index(self) -> None:
+    def _distrust_index(self, *, was_cut_off: bool = False) -> None:
         """A `contract` service lives, and does not answer what another copy does: it may have stored just the index.
 
-        If no copy answers, the command is to blame. Then all are taken at their word, or none could go on. So is one
+        A handler that `was_cut_off` may have refused the call for that, and the peers' answers may be still to come.
+        Otherwise, if no copy has answered, the command is to blame, and all are taken at their word. So is one
         that can't be emptied: a stall of its disk would keep it out until an operator comes.
         """
         agreement, index = self._majority.agreement, self._applier.current_index
-        answered = index and (agreement.has_answer(index) or agreement.peers_answers(index))
-        if agreement.in_contract_state and answered and self._starter.can_be_emptied():
+        may_differ = index and (was_cut_off or agreement.has_answer(index) or agreement.peers_answers(index))
+        if agreement.in_contract_state and may_differ and self._starter.can_be_emptied():
             self._majority.wrong.set(index)
 
     def _suspect(self, cause: Cause, *, alone: bool = True) -> None:

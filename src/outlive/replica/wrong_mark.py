@@ -8,7 +8,7 @@ So the mark has to outlive the sidecar.
     the copy differs, or holds a command that is set aside          `Recovery._on_difference`, `Majority._on_ruled`
     it has differed, and the rebuild does not follow at once        `Agreement.on_wrong_past`
     it differs again on the files that it has kept                  `Recovery._empty_if_damaged`
-    it gives no answer where a peer did                             `Failures._distrust_index`
+    it gives no answer where a peer did, or its call is cut off     `Failures._distrust_index`
     it gets, or may have got, a command that has failed at peers    `Majority._on_failed_elsewhere`
     a failure of its own can't reach the disk                       `Majority._prepare_for_crash`
     such a failure is dropped by a rescue                           `forget_lost_answers`
