@@ -213,7 +213,7 @@ class Agreement:
         else:
             self._note_for_omissions(index, digest, kept)
             if not (self._closed or self._ledger.failure):  # a replay would try the whole file at each command
-                self._ledger.write_agreed(self.agreed)  # if the peers were quicker, the answer may leave at once
+                self._ledger.write_agreed(self.agreed)  # if the peers were quicker, `AnswerDesk` answers right after
 
     def _use_up_retry(self, index: Index, digest: bytes) -> bool:
         """Count a 5xx at a command whose answer most copies have forgotten. Return True if it is the first one here.

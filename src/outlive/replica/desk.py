@@ -472,7 +472,7 @@ class AnswerDesk:
             waiter.executed_at = index if first and first.index == applied.index else 0
             self._outbox.pop(command.request_id, None)
             self._unagreed.append(waiter)
-        if self._unagreed:  # any command may release others: the note that ends their retrial, if peers were first
+        if self._unagreed:  # if peers were first, this one may leave now; the note that ends a retrial releases others
             self._release()
         self._reads.release()
         if self._outbox:

@@ -79,7 +79,8 @@ Blame = Literal["copy", "request", "nobody"]
 """
     copy      the majority gave another answer; only this counts towards giving the copy up
     request   a failure is on record for it, and a later replay may leave it out (see `omissions`)
-    nobody    anything else, such as a command that is set aside, a withheld 5xx, a forgotten answer, or a retrial
+    nobody    anything else, such as a command that is set aside, a withheld 5xx, a forgotten answer, or the start
+              of a retrial
 """
 
 

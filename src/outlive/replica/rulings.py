@@ -334,7 +334,7 @@ class Rulings:
     def disown(self, note: Unrepeatable) -> None:
         """Tell that this copy can't give an agreed answer again, until the log says so.
 
-        It tells once for each command, whatever differs later: it stays away meanwhile, and the letter is there.
+        It does not tell of one command twice in a row, whatever differs: it stays away, and the letter is there.
         Once the letter of a single copy is dropped, it tells again. Only the drop of a halt is `Resume.for_good`.
         Even then, an operator who accepted another body has not accepted that the command fails. Without a new letter
         for that, all copies would be rebuilt for ever, and there would be nothing to drop.

@@ -19,7 +19,7 @@ import signal
 import weakref
 
 ABOVE_SOCKETS = 16_384
-"""More descriptors than a sidecar opens. A much higher one would slow each fork down."""
+"""More descriptors than a sidecar opens with the default limits. A much higher one would slow each fork down."""
 
 
 class Tripwire:

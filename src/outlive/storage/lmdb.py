@@ -365,7 +365,7 @@ class LmdbStore:
             self._fault = fault
             raise
         except (lmdb.Error, OSError) as error:
-            self._fault = StorageBroken(f"log: {error}", "check the disk; the process starts anew from what it holds")
+            self._fault = StorageBroken(f"log: {error}", "check the disk; a new start goes on from what is left on it")
             raise self._fault from error
 
 
