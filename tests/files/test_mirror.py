@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
@@ -19,13 +20,21 @@ from outlive.files.mirror import MIRROR_NAME, Mirror, stored_position
 from outlive.types import ReplicaId, founding
 
 
-async def mirror(home: Path, *entries: Entry, until_written: str = "") -> Mirror:
-    """Return an image that has followed these entries; or not to the end, but until there was a certain file."""
+async def mirror(home: Path, *entries: Entry, cut_short: bool = False) -> Mirror:
+    """Return an image that has followed these entries; if `cut_short`, only until it has taken its first changes."""
     ordering = MemoryOrdering([batch_of(entry) for entry in entries])
     made = Mirror(ordering, home, NOBODY)
     running = asyncio.create_task(made.run())
+    apply = made.image.apply
+
+    def apply_and_cancel(at: int, changes: Iterable[Change]) -> None:
+        apply(at, changes)
+        running.get_loop().call_soon_threadsafe(running.cancel)  # a poll could miss the moment
+
+    if cut_short:
+        made.image.apply = apply_and_cancel  # type: ignore[method-assign]
     ordering.on_delivered()
-    await until(lambda: (made.image.files / until_written).exists() if until_written else made.point == len(entries))
+    await until(lambda: running.cancelled() or made.point == len(entries))
     running.cancel()
     await asyncio.wait([running])
     return made
@@ -98,9 +107,9 @@ async def test_an_update_that_was_cut_short_is_applied_again(tmp_path: Path) -> 
         for change in (File(b"%d" % number, MINE), Write(b"%d" % number, 0, bytes(limits.PIECE_BYTES)))
     ]
     entries = [LOG[0], *entries_for(FIRST, NOTHING, changes)]
-    made = await mirror(tmp_path, *entries, until_written="0")
+    made = await mirror(tmp_path, *entries, cut_short=True)
     assert made.reign.last == NOTHING, "nobody compares with half an update"
-    assert not (made.image.files / "7").exists()
+    assert [(made.image.files / name).exists() for name in "07"] == [True, False]
     await made.store()
     made = await mirror(tmp_path, *entries)
     assert len([*made.image.files.iterdir()]) == 8
