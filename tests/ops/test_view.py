@@ -171,7 +171,8 @@ def test_why_a_service_does_not_come_up_is_said() -> None:
 
 def test_restarts_of_a_service_are_counted_after_it_is_back() -> None:
     assert view.restarts([READY | {"restarts": 0}, READY | {"restarts": 1, "executes": True}]) == []
-    assert view.restarts([READY | {"restarts": 2}]) == [view.RESTARTS % "r1: 2"]
+    line = "restarts of the service (r1: 2), after a fault or for a peer's snapshot: `outlive logs` says which"
+    assert view.restarts([READY | {"restarts": 2}]) == [line]
 
 
 def test_a_replica_that_cannot_record_its_answers_is_named() -> None:

@@ -214,7 +214,7 @@ async def test_a_service_that_refuses_its_state_gets_the_one_before_and_then_the
 
 
 async def test_the_pause_between_starts_begins_anew_with_each_earlier_snapshot(copy: Copy) -> None:
-    """Five snapshots that the service refuses kept a copy down for 35 s. Once all were tried, the pause may grow."""
+    """Four snapshots that the service refused kept a copy down for over 30 s. After the last, the pause may grow."""
     made(copy.store, 1, b"1\n1")
     made(copy.store, 2, b"2\n1\n2")
     copy.deliver(1, 2, 3)
