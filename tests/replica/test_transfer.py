@@ -224,8 +224,9 @@ async def test_it_does_not_in_the_grace_period(cluster: Cluster, monkeypatch: py
     late = cluster.start(3, run=False)
     late.transfer.is_in_grace, late.applier.holds = lambda: True, 1
     late.run()
-    await until(lambda: late.store.proven_slot and late.transfer.live())
+    await until(lambda: late.store.proven_slot and late.transfer.live() and late.recovery.state == "replaying")
     late.applier.holds = 0
+    late.applier.advance()  # nothing else wakes an applier that was held
     await late.ready(60)
     assert (late.keeper.bodies(), late.keeper.puts) == (bodies(1, 60), 0)
 
