@@ -10,6 +10,7 @@ from tests.replica.parts import command, until
 from tests.replica.three import ONE, THREE, TWO, Three, answer
 
 from outlive import limits
+from outlive.replica.halts import Ruling
 from outlive.replica.letters import AFTER_A_RESTORE, AFTER_AN_OMISSION
 from outlive.replica.majority import Trouble
 from outlive.replica.rebuilds import DIFFERENCES_MAX, LOADING, Rebuilds
@@ -113,6 +114,25 @@ async def test_clients_wait_again_for_a_copy_that_has_healed(three: Three, rebui
     assert three.views[THREE].rebuilds_failed
     rebuilds.reset()
     assert not three.views[THREE].rebuilds_failed
+
+
+@pytest.mark.parametrize("ruling", [Ruling(2, "differs", "body"), Ruling(2, "ended")])
+async def test_a_copy_that_is_given_up_keeps_no_later_command_open(
+    three: Three, rebuilds: Rebuilds, monkeypatch: pytest.MonkeyPatch, ruling: Ruling
+) -> None:
+    monkeypatch.setattr(limits, "PEER_AWAY_SECONDS", 0.1)
+    for me, body in ((ONE, b"same"), (TWO, b"same"), (THREE, b"other")):
+        three.answer(me, 1, body)
+    three.answer(ONE, 2, b"one")
+    if ruling.cause == "differs":
+        three.answer(TWO, 2, b"two")
+    else:
+        three.views[TWO].rulings.failed(2, "ended", tried=True)
+    await until(lambda: three.troubles[THREE] and TWO in three.views[THREE].rulings.reported(2))
+    rebuilds.judge(differs(1), 0)
+    assert three.views[THREE].rulings.admit(2), "after one difference, its answer may still make the majority"
+    rebuilds.judge(differs(1), 1)
+    await until(lambda: three.views[ONE].rulings.of(2) == ruling)
 
 
 async def test_a_copy_that_differs_elsewhere_each_time_is_given_up_too(three: Three, rebuilds: Rebuilds) -> None:

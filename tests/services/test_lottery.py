@@ -62,6 +62,18 @@ def test_chance_in_an_answer_is_refused_and_named(services: Services) -> None:
             assert answer.body == b"[0.0,1.0,2.0,3.0,4.0]"
 
 
+def test_a_split_is_decided_though_the_third_copy_never_gets_there(services: Services, tmp_path: Path) -> None:
+    """So it goes with PocketBase, if a second ends while the copies make a login's token."""
+    lottery, odds = services.uvicorn("lottery"), tmp_path / "odds"
+    odds.write_text("3:1")
+    with PersistentClient(lottery.urls()) as client:
+        assert client.write(f"/bets?number=7&odds_file={odds}", None).status == 201
+        lottery.settled()
+        odds.write_text("2:1")
+        lottery.kill("r3", "app")
+        assert client.write("/draws", None, seconds_max=50).code == "not_deterministic"
+
+
 def test_the_sender_and_the_operator_are_told_before_the_copies_are_rebuilt(services: Services) -> None:
     slow = ("sh", "-c", 'sleep 4 && exec "$@"', "sh", *UVICORN, "lottery:app")
     lottery = services.start(slow, project=services.project("lottery.py"))

@@ -45,7 +45,8 @@ def add_tasks(base: Cluster, client: PersistentClient, token: str, kept: list[st
     while len(kept) < TASKS:
         title = f"task {len(kept)}"
         answer = client.write(RECORDS, {"title": title}, Authorization=token)
-        if refused(answer, "POST", RECORDS, "body"):
+        # If a second ended while the copies made the token, one of them differs since the login.
+        if refused(answer, "POST", LOGIN if LOGIN.encode() in answer.body else RECORDS, "body"):
             return
         assert answer.status == 200, answer
         kept.append(title)

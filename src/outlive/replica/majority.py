@@ -516,6 +516,7 @@ class Majority:
                 time_ms = changed.command.time_ms
         note = Unrepeatable(self._me, index, request, differing, undone, equal_until, body, time_ms=time_ms)
         self.rulings.disown(note)
+        self.rulings.join_reports()
 
     def disown_state(self, last: Index, differing: str, equal_until: Index, peer: ReplicaId) -> None:
         """The same, if a drill has found that this copy and `peer` differ after the command at `last`."""

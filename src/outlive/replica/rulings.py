@@ -28,6 +28,8 @@ What moves a command at one copy:
     on trial     the service fails again                   reported         `_mine`
     a suspect    it needs no trial (`_needs_no_trial`)     reported         `_mine`
     answered     answers are split (`Agreement.on_split`)  reported         `_mine`
+    anything     a peer has reported it, and this copy     reported         `_mine`
+                 gives up before it (`join_reports`)
     reported     enough reports are ordered (`_judge`)     set aside        `_single`, or `halts` if answers differ
     anything     it is agreed (`_sweep`)                   done with
 
@@ -330,6 +332,15 @@ class Rulings:
             return
         self._mine = self._mine | {index: Report(index, self._me, answer, cause, parts or {}, self._agreement.kind)}
         self._save()
+
+    def join_reports(self) -> None:
+        """Report the first open command, if a peer has: this copy has given up before it, and would never get there.
+
+        Only for a copy that `differs`. No answer of its present service is told, and the next one stands before it.
+        """
+        index = self._agreement.agreed + 1
+        if (reports := self._reports.get(index)) and self._agreement.remembers(index):
+            self.report(index, next(iter(reports.values())).cause)
 
     def disown(self, note: Unrepeatable) -> None:
         """Tell that this copy can't give an agreed answer again, until the log says so.
