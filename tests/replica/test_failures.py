@@ -127,3 +127,19 @@ async def test_what_was_sent_with_an_undecided_command_holds_no_passed_calls_up(
     assert copy.applier.is_trying
     copy.applier.majority.rulings.undecided = 1
     assert not copy.applier.is_trying
+
+
+async def test_a_service_is_killed_before_its_call_is_cut_short(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A handler that sees its request end early may store what it has got."""
+    copy, was_connected = Copy(), list[bool]()
+    copy.tiny.answer = misbehave_at(copy, b"1", hang)
+    monkeypatch.setattr(copy.process, "send_kill", lambda: was_connected.append(copy.lane.waiting_seconds > 0))
+    copy.run()
+    copy.deliver(1)
+    try:
+        await until(lambda: copy.tiny.got and copy.lane.waiting_seconds > 0)
+        copy.recovery.starter.overtaken.set()
+        await until(lambda: copy.process.restarts)
+        assert was_connected == [True]
+    finally:
+        await copy.close()
