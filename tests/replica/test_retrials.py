@@ -6,13 +6,14 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from tests.replica.court import Court
 from tests.replica.parts import command, until
 from tests.replica.three import ONE, THREE, TWO, Three
 
 from outlive import limits
 from outlive.replica.answers import DIGEST_BYTES, NOT_EXECUTED, UNKNOWN, without_fields
 from outlive.replica.majority import RETRIED
-from outlive.replica.notes import Resume, SetAside, note_command
+from outlive.replica.notes import FOR_EVER, NEVER, Resume, SetAside, note_command
 from outlive.replica.retrials import IN_A_REPLAY, Retrial
 from outlive.replica.sessions import SessionTable
 from outlive.types import Outcome, ReplicaId
@@ -269,3 +270,26 @@ async def test_copies_that_all_differ_after_a_command_was_undone_refuse_writes(u
     undone.views[ONE].rulings.remember(3, SetAside(1, has_retrial=True), sessions, 0)
     assert sessions.halt is not None
     assert (sessions.halt.index, sessions.halt.since) == (3, 1)
+
+
+def test_a_copy_that_has_promised_never_to_answer_the_note_stands_before_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its answer could make a majority, while its report and a late one set the note aside."""
+    with Court() as court:
+        monkeypatch.setattr(court, "leaves", lambda index, digest: None)  # that judge knows no retrials
+        one, two, three = court.members
+        court.order(2)
+        court.pass_time(1)
+        one.loop.happen(lambda: one.majority.disown(2, b"POST / HTTP/1.1", "the body"))
+        court.pass_time(1)
+        court.away.add(two.me)
+        three.applier.until = 0
+        one.loop.happen(lambda: one.majority.rulings.tell(Resume(2)))
+        court.pass_time(2)
+        (note,) = three.majority.rulings.retrials
+        three.loop.happen(lambda: three.majority.rulings.report(note, "differs"))
+        three.applier.until = FOR_EVER
+        three.loop.happen(three.applier.advance)
+        court.pass_time(2)
+        assert one.majority.rulings.reported(note) == {three.me: NEVER}
+        assert (three.applier.applied, one.agreement.agreed) == (note - 1, note - 1)
+        assert court.comes_to_rest(), "the others have answered it alike, so it may follow them"

@@ -274,7 +274,7 @@ class Applier:
         `until`            the inquest has the service rest       the inquest goes on
         `_quiet`           a checkpoint is due                    `resume`
         `_troubled`        a call has failed                      `settle`, or a rebuild
-        `rulings.admit`    the command is a suspect               its turn here, or a ruling
+        `rulings.admit`    the command is in question             its turn here, or a ruling
         `_may_follow`      other commands are at the service      they are answered, or a pipeline takes it
         """
         while self.running and not (self._troubled or self._quiet) and len(self._sent) < self._depth:
@@ -286,7 +286,7 @@ class Applier:
             verdict = self._verdict_on(turn)
             if self.holds or (self._sent and not self._may_follow(turn, verdict)):
                 return
-            if verdict.outcome is None and turn.command and not self.majority.rulings.admit(turn.index):
+            if verdict.is_compared and turn.command and not self.majority.rulings.admit(turn.index):
                 return
             self._take(self._todo.popleft(), verdict)
 

@@ -29,7 +29,7 @@ What moves a command at one copy:
     a suspect    it needs no trial (`_needs_no_trial`)     reported         `_mine`
     answered     answers are split (`Agreement.on_split`)  reported         `_mine`
     anything     a peer has reported it, and this copy     reported         `_mine`
-                 gives up before it (`join_reports`)
+                 gives up at an earlier one (`join_reports`)
     reported     enough reports are ordered (`_judge`)     set aside        `_single`, or `halts` if answers differ
     anything     it is agreed (`_sweep`)                   done with
 
@@ -241,7 +241,7 @@ class Rulings:
         return {replica: report.answer for replica, report in self._reports.get(index, {}).items()}
 
     def admit(self, index: Index) -> bool:
-        """Let this copy execute a command, or have it wait until `on_news`. A suspect that is let in is on trial."""
+        """Let this copy answer a command, or have it wait until `on_news`. A suspect that is let in is on trial."""
         if not self.is_in_question(index) or index <= self._agreement.agreed:
             return True
         if self._held.at != index:
@@ -334,7 +334,7 @@ class Rulings:
         self._save()
 
     def join_reports(self) -> None:
-        """Report the first open command, if a peer has: this copy has given up before it, and would never get there.
+        """Report the first open command, if a peer has: this copy has given up at an earlier one, and stops there.
 
         Only for a copy that `differs`. No answer of its present service is told, and the next one stands before it.
         """

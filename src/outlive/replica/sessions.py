@@ -59,6 +59,11 @@ class Verdict(NamedTuple):
     letter: Letter | None = None
     """The command is set aside because of it."""
 
+    @property
+    def is_compared(self) -> bool:
+        """Whether this leads to an answer that counts towards a majority. A report may have promised not to give it."""
+        return self.outcome is None or self.digest != NOT_EXECUTED
+
 
 EXECUTE = Verdict(None)
 
