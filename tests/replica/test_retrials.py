@@ -150,6 +150,44 @@ async def test_a_retrial_that_fails_is_set_aside_though_writes_are_refused_alrea
     await until(lambda: all(view.rulings.of(4) and view.agreement.agreed == len(resumed.log) for view in views))
 
 
+async def test_a_retrial_is_made_up_for_if_a_halt_has_covered_its_note(tmp_path: Path) -> None:
+    """The third command was ordered before writes stopped, and its answers are split only in the replay."""
+    three = Three(tmp_path, 3)
+    views = three.views.values()
+    for me in (ONE, TWO, THREE):
+        three.answer(me, 1)
+        three.answer(me, 2, b"then")
+    await until(lambda: all(view.agreement.confirmed == 2 for view in views))
+    three.views[THREE].disown(2, b"POST / HTTP/1.1", "the body")
+    three.views[ONE].rulings.tell(Resume(2))
+    await until(lambda: all(three.troubles.values()))
+    for me, view in three.views.items():
+        view.restart(0, 0, three.orderings[me].membership, SessionTable())
+        for index, body in ((1, b"same"), (2, b"%d" % me), (3, b"%d" % me)):
+            three.answer(me, index, body)
+    await until(lambda: all(view.rulings.of(3) for view in views))
+    rulings = three.views[ONE].rulings
+    assert rulings.halts.copies_differ
+    rulings.tell(Resume(3))
+    await until(lambda: rulings.halting is None)
+    assert [retrial.first for at, retrial in rulings.retrials.items() if rulings.of(at) is None] == [2]
+
+
+async def test_a_retrial_is_made_up_for_if_an_operator_drops_its_note(resumed: Three) -> None:
+    """It is undecided if two copies differ while the third is away."""
+    for me in (ONE, TWO):
+        execute_anew(resumed, me, b"%d" % me)
+    resumed.views[THREE].restart(0, 0, resumed.orderings[THREE].membership, SessionTable())
+    resumed.troubles[THREE].clear()
+    for index in (1, 2):
+        resumed.answer(THREE, index)
+    resumed.views[ONE].rulings.tell(SetAside(4, has_retrial=True))
+    await until(lambda: all(view.rulings.of(4) for view in resumed.views.values()))
+    rulings = resumed.views[ONE].rulings
+    assert [retrial.first for at, retrial in rulings.retrials.items() if rulings.of(at) is None] == [2]
+    assert all(resumed.troubles.values()), "also a copy that had not come to the note has to answer anew"
+
+
 @pytest.fixture
 async def undone(tmp_path: Path) -> Three:
     """Return copies that agreed on two commands, of which an operator has undone the first, by the third in the log."""

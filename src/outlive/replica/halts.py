@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from outlive.replica.letters import AFTER_AN_OMISSION, Letter, blames_snapshot
 from outlive.replica.notes import FOR_EVER, Cause
+from outlive.replica.retrials import Retrial
 from outlive.types import Index
 
 
@@ -113,6 +114,13 @@ class Halts:
         for place, halt in enumerate(self._all):
             if halt.is_in_force and halt.ruling.blamed == ruling.blamed:
                 self._all[place] = _Halt(min(first, halt.first), FOR_EVER, halt.ruling.differing_since(ruling.since))
+
+    def take_over(self, retrials: Iterable[Retrial]) -> None:
+        """Have a halt that covers the note of a retrial end in a retrial from there. Else nothing would compare it."""
+        for retrial in retrials:
+            for place, halt in enumerate(self._all):
+                if halt.is_in_force and halt.first <= retrial.at:
+                    self._all[place] = halt._replace(ruling=halt.ruling.differing_since(retrial.first))
 
     def end(self, at: Index, blamed: Index) -> Index:
         """Have the note at index `at` end what began because of the command at `blamed`.

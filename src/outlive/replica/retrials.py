@@ -17,7 +17,8 @@ Say that 8 and 9 wait behind an undecided 7, which an operator drops by a note a
 A former success that fails now is on record as a failure once 10 is agreed (`Majority._keep_new_failures`).
 
 If no majority gives one answer at 10, that note is set aside, and writes are refused. The answers to 8 and 9 stay held.
-The next drop, at 11, begins a retrial of 7 to 10.
+The next drop, at 11, begins a retrial of 7 to 10. So it is if the note is set aside for another reason, by a halt that
+begins at 9 or by an operator: no writes go on until a note has compared all that was answered anew.
 
 A copy still stands by an answer that it gave before the drop and that is not agreed yet, for only one of each counts.
 """

@@ -422,6 +422,7 @@ class Rulings:
             self._on_unrepeatable(at, note)
         elif not self.ignores(note):
             self._resume(at, note.index, for_good=note.for_good)
+        self.halts.take_over(self.retrials.values())
 
     def _is_set_aside_already(self, index: Index) -> bool:
         """Say whether an operator's note comes too late, or for the second time. Then it changes nothing.
@@ -443,8 +444,11 @@ class Rulings:
             self._set_aside(Ruling(index, "operator"))
             return
         if note.has_retrial:
-            self.retrials[at] = Retrial(index, at, self._agreement.executed)
+            earlier = self.retrials.get(index)  # if that is a retrial's note, its answers have yet to be compared
+            self.retrials[at] = Retrial(earlier.first if earlier else index, at, self._agreement.executed)
             self._set_aside_notes.add(at)
+            if earlier:
+                self.on_retrial(earlier.first, at - 1)
         self.on_snapshots_invalid(index, at - 1)  # if it was answered, snapshots since then hold it
         if index <= self._ahead.trimmed:
             log.error("a command can't be undone here: the log starts after it", index=index, hint=STAYS_AWAY)
