@@ -231,7 +231,8 @@ class RunDirectory:
             if why := before._went_on(cluster.cluster):
                 raise IdentityRefused(
                     f"{before.path.relative_to(self.path)} {why}: writes there are missing here - {self.path}",
-                    f"go on with --data-dir {before.path}; or move that elsewhere, to go on without them"
+                    f"go on with --data-dir {before.path}, which lacks what was written here since the deploy;"
+                    " or move that elsewhere, to go on without its writes"
                     + ("; then first empty what the service keeps outside its directories" if cluster.contract else ""),
                 )
 
