@@ -102,6 +102,20 @@ def test_a_newcomer_that_became_a_member_while_connected_is_remembered(greeter: 
         greeter.check(msgspec.structs.replace(newcomer, store=b"another", life=1), None)
 
 
+def test_a_peer_is_remembered_also_while_an_earlier_membership_lacks_it(tmp_path: Path) -> None:
+    """So it is after a restart of a replica that is catching up. Its new commits were put down to its last life."""
+    acquaintances, earlier = Acquaintances(tmp_path), msgspec.structs.replace(HELLO, sender=4, life=1, commits=10)
+    acquaintances.meet(earlier)
+    greeter = Greeter(ME, "bank", 1, "r1.bank:7101", FACTS, acquaintances)
+    greeter.expect(frozenset({PEER}), GONE)
+    with pytest.raises(Unwelcome, match="with 9 commits"):
+        greeter.check(msgspec.structs.replace(earlier, life=2, commits=9), None)
+    now = msgspec.structs.replace(earlier, life=2)
+    acquaintances.heard(greeter.check(now, None), 20)
+    greeter.expect(frozenset({PEER, ReplicaId(4)}), ReplicaId(4))
+    assert greeter.check(now, None) == 4
+
+
 def test_a_refused_greeting_is_not_remembered(greeter: Greeter) -> None:
     with pytest.raises(Unwelcome):
         greeter.check(msgspec.structs.replace(HELLO, life=9), frozenset())

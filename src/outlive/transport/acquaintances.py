@@ -72,6 +72,9 @@ class Acquaintances:
         self._saved = msgspec.json.encode(self._known)
         self._saving = threading.Lock()
 
+    def __contains__(self, peer: ReplicaId) -> bool:
+        return peer in self._known
+
     def meet(self, hello: Hello) -> None:
         """Take note of a greeting. Raises `Unwelcome` if the sender is less than it was."""
         known = self._known.get(hello.sender)

@@ -93,7 +93,8 @@ class Greeter:
             raise _stranger(f"replica {sender} wants replica {hello.receiver}, this is replica {self._me}")
         if hello.address:
             _check_address(hello)
-        if sender in self._peers:
+        # After a restart the membership may be an earlier one. What it tells then must not count for its last life.
+        if sender in self._peers or sender in self._acquaintances:
             self._acquaintances.meet(hello)
         else:
             self._newcomers[sender] = hello
