@@ -73,3 +73,23 @@ def test_fields_are_compared_again_once_the_peer_that_ignores_others_is_gone() -
             copy.give(answer(1)[:2] + fields + answer(1)[8:])
         crowd.pass_time()
         assert (one.agreement.agreed, two.agreement.agreed) == (0, 0)
+
+
+def test_a_vote_does_not_count_if_it_rests_on_answers_that_cannot_be_checked_here() -> None:
+    """The first copy takes it back once it hears that it was wrong, and then makes another majority."""
+    with Crowd(5) as crowd:
+        wrong, newcomer, third, *others = crowd.copies.values()
+        crowd.order(2)
+        crowd.away = {wrong.me, newcomer.me}
+        wrong.give(answer(1, mood=1), answer(2, mood=1))
+        for copy in (third, *others):
+            copy.give(answer(1))
+        crowd.pass_time()
+        crowd.away = {copy.me for copy in (wrong, *others)}
+        newcomer.rebuild(1)
+        for copy in (newcomer, third):
+            copy.give(answer(2, mood=1))
+        crowd.pass_time()
+        newcomer.hear(wrong.me, CODEC.encode(Answers(1, answer(1, mood=1) + answer(2, mood=1), 0, 1, 0, KIND)))
+        assert newcomer.agreement.agreed == 1
+        assert crowd.calm_down(away=set())

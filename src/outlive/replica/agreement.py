@@ -504,7 +504,7 @@ class Agreement:
     def _told_by(self, voter: ReplicaId, first: Index, last: Index) -> bytes:
         if voter == self._me:
             return self._ledger.run(first, min(last, self._ledger.last_vote(self.agreed)))
-        return self._peers[voter].digests(first, last) if voter in self._peers else b""
+        return self._peers[voter].votes(first, last, self._ledger.first) if voter in self._peers else b""
 
     def _report_if_split(self, index: Index, told: dict[ReplicaId, bytes], *, missing: int) -> None:
         """Call `on_split` if the `missing` answers can come only from one who is away, or whose service is."""

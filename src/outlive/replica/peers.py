@@ -96,6 +96,13 @@ class Peer:
         """Return what it told from `first` on; nothing if that begins later."""
         return self.told.run(first, last) if self.told.first <= first else b""
 
+    def votes(self, first: Index, last: Index, checked_from: Index) -> bytes:
+        """Return those of its `digests` that count. None do if it has unchecked answers from before `checked_from`.
+
+        One of those may be wrong. Once it hears so, it takes back all that followed, and votes again.
+        """
+        return self.digests(first, last) if self.agreed + 1 >= checked_from else b""
+
     def can_tell(self, index: Index) -> bool:
         """Say whether it has the agreed answer to a command."""
         return self.oldest <= index <= self.agreed
