@@ -567,7 +567,8 @@ async def test_an_answer_that_a_replay_may_have_changed_is_kept_back_until_the_d
     copy.ordering.deliver(batch_of(note_command(unrepeatable, OTHER, 0, 0)))
     await until(lambda: copy.applier.applied == 3)
     assert (await answer(copy.submit(key=b"earlier"))).outcome == earlier.outcome
-    assert code(await answer(copy.submit(key=b"changed"))) == "outcome_unknown"
+    kept_back = await answer(copy.submit(key=b"changed"))
+    assert (code(kept_back), b"an operator" in kept_back.outcome.body) == ("outcome_unknown", True)
     assert copy.desk.outcome(changed.request_id) == Reply(NOT_KNOWN_YET, 0)
     copy.ordering.deliver(batch_of(note_command(Resume(changed.index), bytes(16), 0, 0)))
     await until(lambda: not copy.majority.may_have_changed(changed.index))

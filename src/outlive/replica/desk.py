@@ -93,6 +93,17 @@ def not_proposed(request_id: bytes) -> Outcome:
     )
 
 
+def answer_kept_back(request_id: bytes) -> Outcome:
+    """The refusal of a retry whose first answer may be another than this copy has now."""
+    return problem(
+        504,
+        "outcome_unknown",
+        "The first answer under this key is not known: a replay may have changed it",
+        "repeat it with the same key once an operator has had writes go on; `outlive status` says how",
+        request_id=request_id,
+    )
+
+
 def outcome_unknown(request_id: bytes) -> Outcome:
     """The refusal of a command that may have been or may yet be executed (P6)."""
     return problem(
@@ -397,7 +408,7 @@ class AnswerDesk:
         if session is None:
             return None
         if session.fingerprint == fingerprint and self._majority.may_have_changed(session.index):
-            return Reply(outcome_unknown(request_id), 0, request_id)
+            return Reply(answer_kept_back(request_id), 0, request_id)
         if not self._majority.may_answer(session.index):
             return Reply(KEY_IN_FLIGHT, 0, request_id)
         if session.fingerprint != fingerprint:
