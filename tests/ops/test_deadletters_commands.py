@@ -78,10 +78,10 @@ def test_a_request_is_shown_as_it_was_and_does_nothing_to_the_terminal(outlive: 
 
 def test_a_retry_prints_the_answer_and_says_what_became_of_the_letter(outlive: Outlive, admin: str) -> None:
     done = outlive("deadletter", "retry", "5", "--admin", admin)
-    assert done == (0, "HTTP/1.1 201\nA: b\n\ndone\n", "5: executed at 9, dropped\n")
+    assert done == (0, "HTTP/1.1 201\nA: b\n\ndone\n", "5: executed at 9; its letter is gone\n")
     kept = outlive("deadletter", "retry", "6", "--admin", admin, "-o", "json")
     assert json.loads(kept.out) == ANSWER | {"dropped": False}
-    assert kept.err == "6: executed at 9, not dropped yet; do so with `outlive deadletter drop 6`\n"
+    assert kept.err == "6: executed at 9; its letter is still listed: remove it with `outlive deadletter drop 6`\n"
     refused = outlive("deadletter", "retry", "7", "--admin", admin)
     assert (refused.code, refused.out) == (2, "")
     assert refused.err == f"error: {SET_ASIDE['title']} - {SET_ASIDE['hint']}\n"

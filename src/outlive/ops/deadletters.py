@@ -162,12 +162,13 @@ class DeadLetters:
         if (last := self._applier.majority.last_set_aside) is not None and last.index == halting.blamed:
             return last
         command = self._applier.waiting(halting.blamed)
-        notes = (note for note in self._rulings.unable.values() if note.index == halting.blamed)
+        notes = [note for note in self._rulings.unable.values() if note.index == halting.blamed]
         if command is not None and not command.is_note:
             time_ms, head, body = command.time_ms, command.head, command.body
         else:
             time_ms, head, body = next(((0, note.request, note.body) for note in notes), (0, b"", b""))
-        return Letter(halting.blamed, halting.cause, halting.differing, time_ms, b"", head, body)
+        since = halting.since if notes else 0
+        return Letter(halting.blamed, halting.cause, halting.differing, time_ms, b"", head, body, since)
 
     def _row(self, each: Letter) -> dict[str, Any]:
         return {

@@ -95,8 +95,8 @@ def retry(
         print(json.dumps(answer, indent=2))
     else:
         print(view.message(f"HTTP/1.1 {answer['status']}\r\n", answer["head"], base64.b64decode(answer["body"])))
-    then = "dropped" if answer["dropped"] else f"not dropped yet; do so with `outlive deadletter drop {index}`"
-    print(f"{index}: executed at {answer['index']}, {then}", file=sys.stderr)
+    then = "is gone" if answer["dropped"] else f"is still listed: remove it with `outlive deadletter drop {index}`"
+    print(f"{index}: executed at {answer['index']}; its letter {then}", file=sys.stderr)
 
 
 @app.command()

@@ -52,6 +52,8 @@ class Letter(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def why(self) -> str:
         """Say why it was set aside, in a sentence without its end."""
+        if self.halts and self.since and self.head:  # the copies may still be equal, as after a change of the code
+            return f"A copy of the service no longer gives the agreed answer to {self.request}: {self.differing}"
         if self.halts:
             return f"The copies of the service differ after {self.request}: {self.differing}"
         return _WHY[self.cause]
