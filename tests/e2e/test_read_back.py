@@ -141,7 +141,8 @@ def test_two_restored_copies_do_not_outvote_the_right_one_in_silence(clusters: C
             restore(cluster, name)
         assert client.write("/like", b"").body == b'{"likes": 1}'
     eventually(lambda: len([*cluster.data_dir.glob("r?/data/misread.json")]) == 3, 60, "all know of the loss")
-    assert "after POST /like: the body; the likely cause: state that the snapshot" in outlive(cluster, "status")
+    why = "agreed answer to POST /like: the body; the likely cause: state that the snapshot"
+    assert why in outlive(cluster, "status")
     index = outlive(cluster, "deadletter", "list").splitlines()[1].split()[0]
     outlive(cluster, "deadletter", "drop", "--force", index)
     assert liked(cluster) == b'{"likes": 5}'
