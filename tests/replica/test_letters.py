@@ -79,6 +79,13 @@ def test_a_long_path_does_not_cost_the_stored_refusal_its_code() -> None:
     assert re.fullmatch(r".* POST /x+\.\.\.x+: Set-Cookie", json.loads(answer.body)["title"])
 
 
+@pytest.mark.parametrize("why", ["ETag", "status 200, not 401", "the body", AFTER_A_RESTORE, AFTER_AN_OMISSION])
+def test_each_hint_leaves_room_for_a_title(why: str) -> None:
+    """Only the title is cut to make a refusal fit, so with too long a hint that would never end."""
+    answer = refusal_for(letter(2**63, payment(), "differs", why))
+    assert len(json.dumps(json.loads(answer.body) | {"title": ""})) + len(answer.head) < limits.REFUSAL_BYTES_KEPT - 100
+
+
 def test_all_copies_tell_the_same() -> None:
     assert refusal_for(letter(7, command(1), "ended")) == refusal_for(letter(7, command(1), "ended"))
 

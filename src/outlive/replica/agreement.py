@@ -208,8 +208,10 @@ class Agreement:
             if self.in_contract_state:
                 self._ledger.write(self.agreed)
             self._flush_soon(more=more)
-        elif not matches(digest, kept) or (self.in_contract_state and self._use_up_retry(index, digest)):
+        elif not matches(digest, kept):
             self._found_wrong(WrongAnswer(index, digest, kept))
+        elif self.in_contract_state and self._use_up_retry(index, digest):
+            self._found_wrong(WrongAnswer(index, digest, kept))  # a first 5xx, where the agreed answer is forgotten
         else:
             self._note_for_omissions(index, digest, kept)
             if not (self._closed or self._ledger.failure):  # a replay would try the whole file at each command

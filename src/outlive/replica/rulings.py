@@ -316,21 +316,22 @@ class Rulings:
 
         A report says that there was no other answer. If an earlier life may have given one, it is `_cannot_report`.
         """
-        answer = self._agreement.given(index) or NEVER  # so far only "none known": a promise if it `remembers`
         if index <= self._agreement.agreed or index in self._mine:
             return
-        if answer == UNKNOWN:  # it has lost its answer, but peers may have counted it, so it can't say "never"
+        given = self._agreement.given(index)
+        if given == UNKNOWN:  # it has lost its answer, but peers may have counted it, so it can't say "never"
             if cause == "differs":
                 self._split = index
             else:
                 self._cannot_report.add(index)
             return
-        if answer != NEVER and cause != "differs":
+        if given and cause != "differs":
             return  # it stands by its answer, and peers are told of that
         if not self._agreement.remembers(index):
             self._cannot_report.add(index)
             return
-        self._mine = self._mine | {index: Report(index, self._me, answer, cause, parts or {}, self._agreement.kind)}
+        report = Report(index, self._me, given or NEVER, cause, parts or {}, self._agreement.kind)
+        self._mine = self._mine | {index: report}
         self._save()
 
     def join_reports(self) -> None:
