@@ -47,7 +47,8 @@ def test_a_rescue_does_not_execute_what_had_failed(clusters: Clusters, tmp_path:
     for name in ("r2", "r3"):
         shutil.rmtree(cluster.data_dir / name)
     rescue = ("members", "rescue", "r1", "--majority-is-lost", "--data-dir", str(cluster.data_dir))
-    subprocess.run([sys.executable, "-m", "outlive", *rescue], check=True)
+    said = subprocess.run([sys.executable, "-m", "outlive", *rescue], check=True, capture_output=True).stderr
+    assert b"acknowledged writes that only the lost replicas had are gone" in said
     assert items(clusters.start(command)) == ["bob", "carol"]
 
 

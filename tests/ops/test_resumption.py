@@ -224,7 +224,7 @@ def test_stop_names_a_replica_that_alone_lacks_the_last_snapshot(
     left: Left, capsys: pytest.CaptureFixture[str]
 ) -> None:
     commands._warn_before_deploy(left.directory, [{"confirmed": 2, "blocking_letter": 0, "log_kept_why": ""}])
-    assert "no last snapshot was taken at r3," in capsys.readouterr().err
+    assert "no last snapshot was taken at r3;" in capsys.readouterr().err
 
 
 def test_damaged_settings_are_named_and_cost_no_state(left: Left) -> None:

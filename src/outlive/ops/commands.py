@@ -53,7 +53,7 @@ from outlive.strict_toml import Sourced
 RUN_START_SECONDS_MAX = 330.0
 """How long `stop` waits for a run that is starting: a little more than its cross-check may take."""
 HALTED_AT_STOP = "writes are refused, so no last snapshot is taken - before a deploy, run again and drop the letter"
-NO_LAST_SNAPSHOT = "no last snapshot was taken at %s, and a deploy needs it - no write is lost; `outlive logs` says why"
+NO_LAST_SNAPSHOT = "no last snapshot was taken at %s; a deploy needs it, a restart does not - `outlive logs` says why"
 
 Consensus = Annotated[
     Literal["paxos", "raft"] | None, setting("consensus", "Consensus protocol.", "Cluster", "--consensus")

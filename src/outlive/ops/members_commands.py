@@ -35,6 +35,7 @@ app = typer.Typer(no_args_is_help=True, help="Show and change who takes part in 
 PROGRESS_SECONDS = 10.0
 VOTE_SECONDS_MAX = 120.0
 """A newcomer that does not vote within this time is left to catch up by itself."""
+MAY_LACK_WRITES = "warning: acknowledged writes that only the lost replicas had are gone - check the latest ones"
 
 Address = Annotated[str | None, typer.Option("--address", help="With --admin: where the newcomer listens for peers.")]
 
@@ -119,7 +120,7 @@ def rescue(
     if config_file is not None:
         done = _rescue(load_sidecar(config_file))
         edit = f"unless `outlive serve` runs it, first set epoch = {done.epoch} in {config_file}"
-        print(f"rescued, so start it; {edit}", file=sys.stderr)
+        print(f"{MAY_LACK_WRITES}\nrescued, so start it; {edit}", file=sys.stderr)
         return
     directory = run_directory(data_dir)
     directory.claim()
@@ -132,6 +133,7 @@ def rescue(
     done = _rescue(msgspec.structs.replace(config, data_dir=str(directory.replica(name) / "data")))
     directory.remember(msgspec.structs.replace(cluster, members=[done.replica], epoch=done.epoch))
     directory.release()
+    print(MAY_LACK_WRITES, file=sys.stderr)
     print(f"rescued; `outlive run` starts {name} alone, and `outlive members add` gives it company", file=sys.stderr)
 
 
