@@ -88,6 +88,27 @@ async def test_requests_that_end_the_service_are_not_blamed_on_its_snapshot(
     assert copy.process.backoff_resets == len(kills), "nor does each cost a longer pause than the one before"
 
 
+async def test_each_request_that_is_set_aside_resets_the_pause_between_starts(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With no other write since the snapshot, the fifth such request in a row stopped all writes for over 10 s."""
+    monkeypatch.setattr(limits, "REST_SECONDS", 0.01)
+    copy, kills = Copy(1, tmp_path, Mesh(), depth=1, replicas=1), []
+
+    async def end_at_each(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("POST"):
+            kills.append(asyncio.create_task(copy.process.kill()))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer = end_at_each
+    copy.run()
+    copy.deliver(1, 2, 3)
+    await until(lambda: len(copy.applier.sessions.letters) == 3)
+    await copy.close()
+    assert copy.process.backoff_resets == 3
+
+
 async def rebuilt_often(directory: Path, last: int, failure: Callable[[bytes, int], int]) -> Copy:
     """Return a copy that was killed after command `last`, and took more starts than its snapshot at 10 may have.
 

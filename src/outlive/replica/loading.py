@@ -43,7 +43,7 @@ class Loading:
         self._started_at = self._loop.time()
         self.has_served = False
         """Since then, it has answered a command with something else than 503. Until then, each end lengthens the pause
-        before the next start: the service may end at any request."""
+        before the next start, unless a command is set aside for it: the service may end at any request."""
 
     def note_answer(self, index: Index, answer: bytes) -> None:
         """Take the digest of this copy's answer to a client's command."""

@@ -154,6 +154,7 @@ class Majority:
         options: MajorityOptions,
     ) -> None:
         self.on_rebuild: Callable[[Trouble], None] = lambda trouble: None
+        self.on_set_aside: Callable[[], None] = lambda: None
         self.on_agreed: Callable[[], None] = lambda: None
         """Told that more may leave."""
         self.on_drop_unproven: Callable[[Index, Index], None] = lambda first, last: None
@@ -547,6 +548,7 @@ class Majority:
             self.last_set_aside = letter(index, answered.command, ruling.cause, ruling.differing)
         if self.agreement.in_contract_state and self._may_have_executed(index):
             self.wrong.set(index)  # such a service keeps what it did under an earlier sidecar
+        self.on_set_aside()
         self._rebuild_if_sent(index, SET_ASIDE)
 
     def _may_have_executed(self, index: Index) -> bool:

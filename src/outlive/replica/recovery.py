@@ -99,6 +99,7 @@ class Recovery:
         """A `contract` service keeps its state through restarts, so nothing tells since when it has had that."""
         self.failures = Failures(service, applier, lane, pool, self.starter, self._inquest, self._reset_penalties)
         self._majority.on_rebuild = self._on_difference
+        self._majority.on_set_aside = service.reset_backoff  # or each such request in a row would stop writes longer
         self._majority.agreement.in_contract_state = mode == "contract"
         self._majority.loading.says_when_loaded |= mode == "contract"  # it has told its last index, so it has loaded
 
