@@ -118,7 +118,7 @@ class Trouble(NamedTuple):
         return f"command {self.at} ({self.name})" if self.request else self.name
 
 
-SET_ASIDE = "a command that was executed here is set aside"
+SET_ASIDE = "this copy may have executed it, and it is set aside"
 REDIRECTED = "a request is redirected now, and its first answer is forgotten: check that it has had its effect"
 RETRIED = "all copies execute the log anew from there on, since they may differ"
 UNHEARD = "it may have stored a command that failed at other copies, and its own answer was lost"

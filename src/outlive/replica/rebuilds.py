@@ -27,6 +27,7 @@ UNLESS = (
 )
 LOADING = "; a service that loads needs --ready PATH"
 PASSING_REFUSAL = " (first look for a limit or a lock that goes by the clock, and not by Outlive-Time)"
+ANSWERED_OTHERWISE = " got another answer here"
 EARLIER_START = "its snapshot may lack state, so an earlier start is tried"
 DIFFERENCES_MAX = 3
 """A copy that differs so often in a row, at whichever commands, can't be kept the same.
@@ -84,7 +85,7 @@ class Rebuilds:
             self._majority.loading.had_time |= trouble.transient  # no service loads for this long
         if counts:
             self._last = trouble
-        return f"{trouble.command}: {why}"
+        return f"{trouble.command}{ANSWERED_OTHERWISE if trouble.status_on_record else ''}: {why}"
 
     def _wait_longer(self, now: float) -> None:
         """Pause for all the time since the first such failure, so that each start gets more than twice the time.

@@ -47,7 +47,16 @@ class Session(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Verdict(NamedTuple):
-    """What to do with a command whose turn has come: execute it if `outcome` is None, else answer with that."""
+    """What to do with a command whose turn has come: execute it if `outcome` is None, else answer with that.
+
+    the command                `outcome`             what else is set
+    is executed                None                  nothing: this is EXECUTE
+    is a repeat                the first answer      `replayed`
+    has a key that is no good  the refusal           nothing
+    is set aside               the refusal           `final`, and as a rule `letter`
+    is left out                FAILED_BEFORE         `final` and `digest`
+    is a note                  see `Majority.heed`   `digest`, if it ends a retrial
+    """
 
     outcome: Outcome | None
     replayed: bool = False
