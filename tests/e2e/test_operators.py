@@ -73,6 +73,26 @@ def test_a_replica_is_rescued_that_had_just_fetched_a_snapshot(clusters: Cluster
     assert sorted(items(cluster)) == ["five", "four", "one", "three", "two"]
 
 
+def test_a_rescue_shows_the_writes_of_a_replica_whose_log_was_outvoted(clusters: Clusters, tmp_path: Path) -> None:
+    """It had fetched a snapshot from the other side before it noticed, and that took the place of its own writes."""
+    command, sides = (*ITEMS, "items"), {"common": ["one"], "ours": ["mine"], "theirs": ["two", "three", "four"]}
+    for side, names in sides.items():
+        cluster = clusters.start(command, *DIRECTORY)
+        assert {post(cluster, name) for name in names} == {201}
+        cluster.settled()
+        assert cluster.stop() == 0
+        shutil.copytree(cluster.data_dir, tmp_path / side, symlinks=True)
+        shutil.rmtree(cluster.data_dir)
+        shutil.copytree(tmp_path / ("ours" if side == "theirs" else "common"), cluster.data_dir, symlinks=True)
+    data = cluster.data_dir / "r1" / "data"
+    shutil.copytree(tmp_path / "theirs/r1/data/snapshots", data / "snapshots", dirs_exist_ok=True)
+    (data / "answers" / "ledger.outvoted").write_text("most replicas have another log than this one")
+    rescue = ("members", "rescue", "r1", "--majority-is-lost", "--data-dir", str(cluster.data_dir))
+    said = subprocess.run([sys.executable, "-m", "outlive", *rescue], check=True, capture_output=True).stderr
+    assert sorted(items(clusters.start(command, *DIRECTORY))) == ["mine", "one"]
+    assert b"snapshots.unused" in said
+
+
 def test_a_rescue_leaves_no_two_clusters_behind_one_front(clusters: Clusters, tmp_path: Path) -> None:
     command, rescue = (*ITEMS, "items"), (sys.executable, "-m", "outlive", "members", "rescue", "--majority-is-lost")
     cluster = clusters.start(command)

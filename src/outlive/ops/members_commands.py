@@ -36,6 +36,7 @@ PROGRESS_SECONDS = 10.0
 VOTE_SECONDS_MAX = 120.0
 """A newcomer that does not vote within this time is left to catch up by itself."""
 MAY_LACK_WRITES = "warning: acknowledged writes that only the lost replicas had are gone - check the latest ones"
+REPLAYS_OWN_LOG = "it will replay its own log, since later snapshots may be from the other side; they are in %s"
 
 Address = Annotated[str | None, typer.Option("--address", help="With --admin: where the newcomer listens for peers.")]
 
@@ -140,6 +141,8 @@ def rescue(
 def _rescue(config: SidecarConfig) -> Rescued:
     directory = Path(config.data_dir)
     image = None if config.files is None else _image(config)
+    if (stopped := Stopped(directory, identity(config))).is_outvoted:
+        _go_by_own_log(stopped)
     done = rescue_directory(directory, identity(config), founders(config), datetime.now(UTC), image)
     if image is not None:
         return done
@@ -152,6 +155,19 @@ def _rescue(config: SidecarConfig) -> Rescued:
     except OSError as error:
         raise StorageBroken(f"{error.strerror} - {error.filename}", "mend that, and rescue it again") from error
     return done
+
+
+def _go_by_own_log(replica: Stopped) -> None:
+    """Put aside snapshots that its log can stand in for. One from the other side would hide this side's writes."""
+    cut = replica.log_start()
+    start = replica.snapshot_at(cut) if cut else None
+    if (cut and start is None) or not replica.snapshots_after(start, None):
+        return
+    try:
+        replica.go_back_to(start, None)
+    except OSError as error:
+        raise StorageBroken(f"{error.strerror} - {error.filename}", "mend that, and rescue it again") from error
+    print(REPLAYS_OWN_LOG % (replica.directory / "snapshots.unused"), file=sys.stderr)
 
 
 def _image(config: SidecarConfig) -> Start:
