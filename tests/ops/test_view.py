@@ -271,7 +271,7 @@ def test_on_a_terminal_the_table_stays_below_the_lines() -> None:
 def test_an_answered_command_that_ends_the_service_later_is_not_called_undecided() -> None:
     stuck = READY | {"name": "r2", "state": "replaying", "undecided": 5, "ends_later": True}
     (alone,) = view.troubles([stuck, READY | {"applied": 4}])
-    assert alone.startswith("r2 can't go on: the service ends soon after command 5, which was answered; mend")
+    assert alone.startswith("r2 can't go on: the service ends at or soon after command 5, which was answered; mend")
     (one,) = view.troubles([stuck, READY | {"applied": 5}])
     assert one.endswith("is in the state of r1; mend it, and add --keep-log, or replace r2 if it ends only there")
     assert view.troubles([stuck | {"had_failed": True}])[0].endswith("or `outlive deadletter drop --force 5`")

@@ -198,7 +198,7 @@ def _obstacle(row: Row, rows: Sequence[Row]) -> str:
     past = [other["name"] for other in rows if other.get("state") == "ready" and other["applied"] >= index]
     others = f", and is in the state of {', '.join(past)}" if past else ""
     way_out = "mend it, and add --keep-log" + (f", or replace {row['name']} if it ends only there" if past else "")
-    return f"the service ends soon after command {index}, which was answered{others}; {way_out}"
+    return f"the service ends at or soon after command {index}, which was answered{others}; {way_out}"
 
 
 def _stopped(rows: Sequence[Row]) -> list[str]:
