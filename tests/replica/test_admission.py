@@ -63,6 +63,22 @@ def test_a_pause_of_a_fast_service_refuses_nobody() -> None:
     assert not admission.too_late(2048, 10.0)
 
 
+def test_one_long_stall_refuses_nobody() -> None:
+    """The copy stood before a suspect for ten minutes, or its machine was frozen."""
+    clock = Clock()
+    admission = Admission(clock)
+    work(admission, clock, 0.001, 5)
+    work(admission, clock, 600.0, 1)
+    assert not admission.too_late(100, 10.0)
+
+
+def test_a_service_that_always_takes_long_is_not_taken_for_stalled() -> None:
+    clock = Clock()
+    admission = Admission(clock)
+    work(admission, clock, 30.0, 30)
+    assert admission.too_late(9, 300.0), "270 s, where 240 of 300 are given"
+
+
 def test_time_without_work_does_not_count() -> None:
     clock = Clock()
     admission = Admission(clock)

@@ -15,6 +15,9 @@ ADMISSION_SECONDS = 1.0
 """Of work: what took longer ago than that counts half, and so on."""
 ADMISSION_COMMANDS = 100
 """Commands that are said to have taken no time at first, so that one slow one does not refuse everybody."""
+ADMISSION_STALL_SECONDS = 5.0
+"""A command counts as at most this much slower than the average. Its copy may have been frozen, or have waited for a
+ruling: ten minutes of that would have an idle service's clients refused afterwards."""
 
 
 class Admission:
@@ -31,7 +34,7 @@ class Admission:
         """Take note that a command was applied, and whether there is more to apply at once."""
         now = self._clock()
         if self._busy_since is not None:
-            self._seconds += now - self._busy_since
+            self._seconds += min(now - self._busy_since, self._average + ADMISSION_STALL_SECONDS)
             self._commands += 1
             if self._seconds > ADMISSION_SECONDS:
                 self._seconds /= 2
@@ -47,4 +50,8 @@ class Admission:
 
         One command may always queue. Times are measured only while one does, or a high estimate would never fall.
         """
-        return ahead > 1 and ahead * self._seconds / self._commands > seconds * ADMISSION_SHARE
+        return ahead > 1 and ahead * self._average > seconds * ADMISSION_SHARE
+
+    @property
+    def _average(self) -> float:
+        return self._seconds / self._commands

@@ -287,7 +287,7 @@ class Applier:
             if self.holds or (self._sent and not self._may_follow(turn, verdict)):
                 return
             if verdict.is_compared and turn.command and not self.majority.rulings.admit(turn.index):
-                return
+                return  # asked last, since a suspect is on trial once it is admitted
             self._take(self._todo.popleft(), verdict)
 
     def settle(self, outcome: Outcome) -> None:

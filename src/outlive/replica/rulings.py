@@ -310,7 +310,7 @@ class Rulings:
         """Commit this replica about a command that is not agreed, if it knows how it answered that.
 
         its ledger has    and it fails at the command now             and answers are split (`cause` is "differs")
-        no answer         it reports NEVER                            -
+        no answer         it reports NEVER                            the same, by `join_reports` only
         an answer         no report: a suspect until it is agreed     it reports that answer
         UNKNOWN           `_cannot_report`                            `_split`
 
