@@ -162,7 +162,7 @@ def test_the_right_copy_is_heard_though_its_sidecar_is_killed(clusters: Clusters
             restore(cluster, name)
         hold.touch()
         assert client.write("/like", b"").body == b'{"likes": 1}'
-        eventually(lambda: "POST /like): the body" in cluster.log(), 30, "r1 is outvoted")
+        eventually(lambda: "(POST /like) got another answer here: the body" in cluster.log(), 30, "r1 is outvoted")
         write_until_checkpoints(cluster, client, 2)
         cluster.kill("r1", "sidecar")
     hold.unlink()
