@@ -432,7 +432,7 @@ async def test_an_operator_decides_if_the_copies_that_are_asked_again_never_answ
         assert view.wrong.at == 1, "or a service that is back before the next word of a peer is believed"
         rebuild(three, me)
         view.rulings.failed(1, "ended", tried=True)
-    await until(lambda: not three.views[ONE].rulings.admit(1) and three.views[ONE].rulings.undecided == 1)
+    await until(lambda: not three.views[ONE].rulings.let_in(1) and three.views[ONE].rulings.undecided == 1)
     assert not three.views[ONE].rulings.is_due_for_trial(1)
     assert len(three.log) == 1, "neither may say that it never answered"
 
@@ -446,7 +446,7 @@ async def test_a_split_is_undecided_also_at_a_copy_that_lost_its_answer(
     view = lose_answer(Three(tmp_path, 1), ONE)
     view.agreement.on_split(1)
     await until(lambda: view.rulings.undecided == 1)
-    assert view.rulings.admit(1), "it may still be asked again"
+    assert view.rulings.let_in(1), "it may still be asked again"
 
 
 async def test_a_refusal_where_most_have_forgotten_costs_no_rebuild(tmp_path: Path) -> None:

@@ -47,7 +47,7 @@ def causes(three: Three, index: int = 1) -> list[str | None]:
 async def test_a_command_that_ends_every_service_is_tried_once_more_and_set_aside_by_all(three: Three) -> None:
     for view in three.views.values():
         view.rulings.failed(1, "ended")
-    assert [view.rulings.admit(1) for view in three.views.values()] == [True, False, False], "the leader tries it"
+    assert [view.rulings.let_in(1) for view in three.views.values()] == [True, False, False], "the leader tries it"
     three.views[ONE].rulings.failed(1, "ended")
     await until(lambda: causes(three) == ["ended"] * 3)
     assert causes(three, 2) == [None] * 3
@@ -62,9 +62,9 @@ async def test_a_suspect_that_a_peer_answered_with_503_waits_for_reads(three: Th
     three.answer(ONE, 2, status=503)
     await until(lambda: view.agreement.is_peer_past(2))
     view.rulings.is_reading = lambda: True
-    assert [view.rulings.admit(index) for index in (1, 2)] == [True, False]
+    assert [view.rulings.let_in(index) for index in (1, 2)] == [True, False]
     view.rulings.is_reading = lambda: False
-    assert view.rulings.admit(2)
+    assert view.rulings.let_in(2)
 
 
 async def test_a_replica_ends_if_reports_set_aside_what_it_knows_to_be_answered(three: Three) -> None:
@@ -109,9 +109,9 @@ async def test_a_snapshot_with_another_letter_of_a_command_is_dropped_when_that_
 async def test_a_command_that_was_there_when_somebody_killed_the_services_is_executed(three: Three) -> None:
     for view in three.views.values():
         view.rulings.failed(1, "ended")
-    assert three.views[ONE].rulings.admit(1)
+    assert three.views[ONE].rulings.let_in(1)
     three.answer(ONE, 1)
-    await until(lambda: three.views[TWO].rulings.admit(1) and three.views[THREE].rulings.admit(1))
+    await until(lambda: three.views[TWO].rulings.let_in(1) and three.views[THREE].rulings.let_in(1))
     three.answer(TWO, 1)
     await until(lambda: three.views[THREE].agreement.agreed == 1)
     assert causes(three) == [None] * 3
@@ -123,7 +123,7 @@ async def test_a_command_that_waited_for_reads_is_tried_alone_before_it_is_blame
     for _ in range(10):
         await asyncio.sleep(0.005)
         assert causes(three) == [None] * 3
-    assert three.views[ONE].rulings.admit(1)
+    assert three.views[ONE].rulings.let_in(1)
     three.views[ONE].rulings.failed(1, "silent")
     await until(lambda: causes(three) == ["silent"] * 3)
 
@@ -144,14 +144,14 @@ async def test_a_copy_tries_what_one_peer_has_answered_though_another_has_report
     one, two, third = (view.rulings for view in three.views.values())
     for rulings in (one, two) if fails_late else (one, two, third):
         rulings.failed(1, "ended")
-    await until(lambda: one.admit(1))
+    await until(lambda: one.let_in(1))
     three.answer(ONE, 1)
-    await until(lambda: two.admit(1) and three.views[THREE].agreement.is_peer_past(1))
+    await until(lambda: two.let_in(1) and three.views[THREE].agreement.is_peer_past(1))
     two.failed(1, "ended")
     await until(lambda: third.reported(1).get(TWO) == b"")
     if fails_late:
         third.failed(1, "ended")
-    await until(lambda: third.admit(1))
+    await until(lambda: third.let_in(1))
     assert causes(three) == [None] * 3
     three.answer(THREE, 1)
     await until(lambda: three.views[TWO].agreement.agreed == 1)
@@ -180,7 +180,7 @@ async def test_no_operator_is_called_while_the_trial_goes_on(three: Three) -> No
     """With a long `call_seconds` it takes minutes."""
     rulings = three.views[ONE].rulings
     rulings.failed(1, "ended")
-    assert rulings.admit(1)
+    assert rulings.let_in(1)
     await assert_no_operator_is_called(rulings)
     three.answer(ONE, 1)
     await until(lambda: rulings.undecided == 1)
@@ -229,9 +229,9 @@ async def test_one_copys_report_sets_nothing_aside(three: Three) -> None:
     three.views[THREE].rulings.failed(1, "silent")
     await until(lambda: len(three.log) == 4)
     three.answer(ONE, 1)
-    assert not three.views[THREE].rulings.admit(1)
+    assert not three.views[THREE].rulings.let_in(1)
     three.answer(TWO, 1)
-    await until(lambda: three.views[THREE].rulings.admit(1))
+    await until(lambda: three.views[THREE].rulings.let_in(1))
     assert causes(three) == [None] * 3
 
 
@@ -240,9 +240,9 @@ async def test_a_command_that_is_only_slow_here_gets_more_time(three: Three) -> 
     rulings = three.views[THREE].rulings
     await until(lambda: three.views[THREE].agreement.is_peer_past(1))
     rulings.failed(1, "silent")
-    assert rulings.admit(1)
+    assert rulings.let_in(1)
     rulings.failed(1, "silent")
-    assert not rulings.admit(1), "it has had its time"
+    assert not rulings.let_in(1), "it has had its time"
 
 
 async def test_what_fails_at_two_copies_is_tried_no_more(three: Three) -> None:
@@ -260,7 +260,7 @@ async def test_nobody_reports_what_a_majority_has_answered(three: Three) -> None
     three.answer(TWO, 1)
     await until(lambda: three.views[TWO].agreement.agreed == 1)
     rulings.report(1, "ended")
-    await until(lambda: rulings.admit(1))
+    await until(lambda: rulings.let_in(1))
     assert len(three.log) == 3
 
 
@@ -396,7 +396,7 @@ async def test_when_two_differ_and_the_third_is_away_the_command_is_shown_to_the
 async def test_a_command_is_undecided_though_the_service_that_tried_it_is_gone(three: Three) -> None:
     one = three.views[ONE]
     one.rulings.failed(1, "ended")
-    assert one.rulings.admit(1)
+    assert one.rulings.let_in(1)
     three.answer(ONE, 1)
     one.rulings.report(1, "differs")
     one.restart(0, 0, three.orderings[ONE].membership, SessionTable())
@@ -407,7 +407,7 @@ async def test_a_report_is_stood_by_after_a_restart(three: Three) -> None:
     three.views[TWO].rulings.failed(1, "silent")
     await until(lambda: len(three.log) == 4)
     again = three.start(TWO, first_life=False)
-    assert not again.rulings.admit(1)
+    assert not again.rulings.let_in(1)
     three.views[ONE].rulings.failed(1, "silent")
     await until(lambda: causes(three) == ["silent"] * 3)
 
@@ -448,7 +448,7 @@ async def test_who_may_have_answered_in_an_earlier_life_reports_nothing_and_an_o
         view = three.start(me, first_life=False)
         view.agreement.bound_forgotten(3)
         view.rulings.failed(1, "silent")
-        assert not view.rulings.admit(1)
+        assert not view.rulings.let_in(1)
     await until(lambda: [three.views[me].rulings.undecided for me in (ONE, TWO)] == [1, 1])
     assert len(three.log) == 3
     three.views[ONE].rulings.tell(SetAside(1, has_retrial=True))

@@ -9,7 +9,7 @@ At the ends of some batches of commands, told by `due`, the loop stands still wi
 snapshot can be taken; it goes on at `resume`.
 
 It never decides what a failed call means. It stops there, keeps the command, and asks `on_call_failed`; `failures`
-then either records a 502 as the command's outcome, or has the service rebuilt to start over. Commands that were set
+then either records an outcome for it, as a rule a 502, or has the service rebuilt to start over. Commands that were set
 aside are passed over (`rulings`), and each answer is told to the peers (`agreement`).
 
 When the service ends, and when another has started:
@@ -274,7 +274,7 @@ class Applier:
         `until`            the inquest has the service rest       the inquest goes on
         `_quiet`           a checkpoint is due                    `resume`
         `_troubled`        a call has failed                      `settle`, or a rebuild
-        `rulings.admit`    the command is in question             its turn here, or a ruling
+        `rulings.let_in`   the command is in question             its turn here, or a ruling
         `_may_follow`      other commands are at the service      they are answered, or a pipeline takes it
         """
         while self.running and not (self._troubled or self._quiet) and len(self._sent) < self._depth:
@@ -286,8 +286,8 @@ class Applier:
             verdict = self._verdict_on(turn)
             if self.holds or (self._sent and not self._may_follow(turn, verdict)):
                 return
-            if verdict.is_compared and turn.command and not self.majority.rulings.admit(turn.index):
-                return  # asked last, since a suspect is on trial once it is admitted
+            if verdict.is_compared and turn.command and not self.majority.rulings.let_in(turn.index):
+                return  # asked last, since a suspect is on trial once it is let in
             self._take(self._todo.popleft(), verdict)
 
     def settle(self, outcome: Outcome) -> None:

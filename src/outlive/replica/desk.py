@@ -177,7 +177,8 @@ class Waiter:
         """Where this copy came to it in the log, be that a repeat. The reply leaves once that much is agreed."""
         self.executed_at: Index = 0
         """Where this copy executed it, or stored a refusal in its place; 0 before that, and for a repeat.
-        Say that 9 repeats 7. Then `applied_at` is 9, this is 0, and the reply tells index 7."""
+        Say that 9 repeats 7. Then `applied_at` is 9, this is 0, and the reply tells index 7.
+        It outlasts a rebuild, unlike `reply`: `_refusal_if_set_aside` looks the ruling up by it."""
         self.reply: Reply | None = None
         """This copy's answer, until a majority gave the same."""
 

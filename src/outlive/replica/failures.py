@@ -1,6 +1,6 @@
 """What follows when the service ends, hangs, or gives a call no proper answer.
 
-A copy seldom decides that alone. It takes a failed call for the service's answer, a 502, only if the service lives and
+A copy seldom decides that alone. It takes a failed call for an answer (`_outcome_of`) only if the service lives and
 had just that call. In all other cases `recovery` rebuilds the copy, and here is chosen who looks into the cause:
 
     the command at the service   who looks into it

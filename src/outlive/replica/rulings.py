@@ -23,7 +23,7 @@ What moves a command at one copy:
 
     it is        and                                       so it becomes    kept in
     anything     the service fails at it (`failed`)        a suspect        `_suspects`
-    a suspect    the rebuilt copy comes to it (`admit`)    held             `_held`
+    a suspect    the rebuilt copy comes to it (`let_in`)   held             `_held`
     held         the copy has rested, and it is its turn   on trial         `_trying`
     on trial     the service fails again                   reported         `_mine`
     a suspect    it needs no trial (`_needs_no_trial`)     reported         `_mine`
@@ -240,7 +240,7 @@ class Rulings:
         """Return the answers that replicas have reported for a command; some may be NEVER."""
         return {replica: report.answer for replica, report in self._reports.get(index, {}).items()}
 
-    def admit(self, index: Index) -> bool:
+    def let_in(self, index: Index) -> bool:
         """Let this copy answer a command, or have it wait until `on_news`. A suspect that is let in is on trial."""
         if not self.is_in_question(index) or index <= self._agreement.agreed:
             return True

@@ -37,7 +37,7 @@ The ordering asks Recovery whether the copy `keeps_up`, before it lets a newcome
 It asks Agreement for the `spare_voters`, and removes no other. Transfer asks it for the `gap_end`.
 Questions about real directories and processes are set by `ops/compose.py`: `Starter.can_be_emptied`, the driver's
 `is_port_shared`, and `has_new_worker` and `uses_state_dir` of Checkpoints.
-Applier sets two itself. The lane asks Agreement whether to be `patient` with a command.
+Applier sets two itself. The lane asks it whether to be `patient` with a command.
 Majority asks Applier what was `last_sent`, which decides whether a ruling has this copy rebuilt.
 
 The sidecar builds a `Copy` over real sockets, disks and processes; the simulator builds the same over modelled ones.
