@@ -279,7 +279,7 @@ fails even then, it differs."""
 
 BACKOFF_SECONDS_MIN = 0.1
 BACKOFF_SECONDS_MAX = 5.0
-"""Pause before a crashed process is started again; doubled at each crash, forgotten after BACKOFF_RESET_SECONDS."""
+"""Pause before each restart, a rebuild too. It doubles until a run lasts BACKOFF_RESET_SECONDS, or a cause is found."""
 BACKOFF_RESET_SECONDS = 10.0
 
 WARM_UP_SECONDS = BACKOFF_SECONDS_MAX

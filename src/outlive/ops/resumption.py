@@ -50,8 +50,9 @@ from outlive.replica.difference import Difference
 
 BY_LOG = "snapshots that the log can stand in for are moved to snapshots.unused, and the log is executed instead"
 NOT_BY_LOG = (
-    "warning: --trust log changes nothing: there is no snapshot that every replica's log can stand in for - if only one"
-    " log is cut that far, see docs/snapshots.md, The cross-check; the log from before a deploy is in before-N"
+    "warning: --trust log changes nothing: there is no snapshot that every replica's log can stand in for - that is"
+    " fine if you mend a restore, and nothing was written since its deploy; if only one log is cut that far, see"
+    " docs/snapshots.md, The cross-check; the log from before a deploy is in before-N"
 )
 CONVERTED_BEFORE = (
     "the copies go on from the state that an earlier version made of the deployed snapshot, but a new member may"

@@ -151,13 +151,14 @@ class Rulings:
         self._trying: Index = 0
         """The suspect that was last let in for its trial, until the next call of `failed`.
 
-        It is not reported meanwhile, whatever peers report: a copy must not say "never" of what is at its service."""
+        It is not reported meanwhile, whatever peers report: a copy must not say "never" of what is at its service.
+        It stays set after a trial that went well. That makes no false report, since `report` goes by the ledger."""
         self._held = _Since(0, 0.0)
         """The command this copy stands before."""
         self._next = _Since(0, 0.0)
         """The first command that is not agreed."""
         ahead.on_begin, ahead.on_note = self._begin, self._on_note
-        self._begin()
+        self._begin()  # it sets all that the notes in the log decide, such as `halts` and `retrials`
         self._sweep()
 
     # --- for the applier ---------------------------------------------------------------------------------------------
@@ -391,6 +392,7 @@ class Rulings:
         """Forget what the notes have said. Called at the start, and whenever the log is read from another place."""
         self._reports: dict[Index, dict[ReplicaId, Report]] = {}
         self._single: dict[Index, Ruling] = {}
+        """Commands that are set aside on their own, so that the writes after them go on."""
         self._last_single: Index = 0
         self.halts = Halts(self._before.letters.values())
         self._set_aside_notes: set[Index] = set()
