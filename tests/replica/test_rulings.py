@@ -23,7 +23,7 @@ from outlive.replica.letters import letter
 from outlive.replica.notes import Report, Resume, SetAside, Unrepeatable, note_command, note_of
 from outlive.replica.rulings import Rulings
 from outlive.replica.sessions import SessionTable
-from outlive.types import Index, Outcome, ReplicaId
+from outlive.types import Ballot, Index, Outcome, ReplicaId
 from outlive.wire import decode_batch
 
 
@@ -104,6 +104,23 @@ async def test_a_snapshot_with_another_letter_of_a_command_is_dropped_when_that_
     three.views[TWO].rulings.tell(SetAside(1, has_retrial=True))
     await until(lambda: view.ahead.known == 4)
     assert dropped == ([1] if is_undone else [])
+
+
+@pytest.mark.parametrize(("leader", "next_one", "last"), [(ONE, TWO, THREE), (TWO, ONE, THREE), (THREE, ONE, TWO)])
+async def test_one_copy_joins_a_trial_after_each_wait(
+    three: Three, monkeypatch: pytest.MonkeyPatch, leader: ReplicaId, next_one: ReplicaId, last: ReplicaId
+) -> None:
+    """A second wait for the leader's own place would use up most of the client's time."""
+    for name in (next_one, last):
+        status = three.orderings[name].status()._replace(role="follower", leadership=Ballot(1, leader))
+        monkeypatch.setattr(three.orderings[name], "status", lambda status=status: status)
+        three.views[name].rulings.failed(1, "ended")
+        assert not three.views[name].rulings.let_in(1)
+    loop = asyncio.get_running_loop()
+    later = loop.time() + 1.5 * limits.TRIAL_SECONDS
+    with monkeypatch.context() as clock:
+        clock.setattr(loop, "time", lambda: later)
+        assert [three.views[name].rulings.let_in(1) for name in (next_one, last)] == [True, False]
 
 
 async def test_a_command_that_was_there_when_somebody_killed_the_services_is_executed(three: Three) -> None:

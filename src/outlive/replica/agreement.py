@@ -106,7 +106,7 @@ class Agreement:
         self.reported: Callable[[Index], dict[ReplicaId, bytes]] = lambda index: {}
         """Returns the answers to which replicas have committed themselves in the log; some may be NEVER."""
         self.on_wrong_past: Callable[[Index], None] = lambda index: None
-        """Is told of an answer that this copy gave and the majority did not, where no rebuild follows at once."""
+        """Is told of a wrong answer where no rebuild follows at once. A `contract` service would keep its effect."""
         self.on_failed_elsewhere: Callable[[Index], None] = lambda index: None
         """Is told of a command that has failed at peers, or may have, while this copy's answer is not known."""
         self.next_set_aside: Callable[[Index], Index] = lambda first: FOR_EVER

@@ -287,7 +287,7 @@ class Applier:
             if self.holds or (self._sent and not self._may_follow(turn, verdict)):
                 return
             if verdict.is_compared and turn.command and not self.majority.rulings.let_in(turn.index):
-                return  # asked last, since a suspect is on trial once it is let in
+                return  # only a command in question is held; asked last, since a suspect is on trial once it is let in
             self._take(self._todo.popleft(), verdict)
 
     def settle(self, outcome: Outcome) -> None:

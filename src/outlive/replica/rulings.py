@@ -279,10 +279,12 @@ class Rulings:
 
     def _is_my_turn(self, index: Index) -> bool:
         """Suspects are tried by the leader, and if nothing comes of that, by one after the other."""
-        if self._ordering.status().role == "leader":
+        status = self._ordering.status()
+        if status.role == "leader":
             return True
-        members = self._ordering.membership.members
-        rank = 1 + (members.index(self._me) if self._me in members else len(members))
+        leader = status.leadership.replica if status.leadership else None
+        others = [one for one in self._ordering.membership.members if one != leader]
+        rank = 1 + (others.index(self._me) if self._me in others else len(others))
         return self._held.at == index and self._loop.time() - self._held.began_at > rank * limits.TRIAL_SECONDS
 
     # --- what happened here ------------------------------------------------------------------------------------------
