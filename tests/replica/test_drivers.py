@@ -386,6 +386,28 @@ def test_hard_links_are_kept_and_sockets_stay_out(place: Path) -> None:
     assert (place / "one").samefile(place / "two")
 
 
+@pytest.mark.parametrize("target", ["one", "{place}/one", "{place}/./one"])
+def test_two_names_of_one_symbolic_link_stay_so(place: Path, target: str) -> None:
+    target = target.format(place=place)
+    (place / "folder").mkdir()
+    for name in ("link", "alike"):
+        (place / name).symlink_to(target)
+    os.link(place / "link", place / "folder/link", follow_symlinks=False)
+    restore(DirectoryDriver(place), captured(DirectoryDriver(place)))
+    links = [place / name for name in ("link", "folder/link", "alike")]
+    assert [(os.readlink(link), link.lstat().st_nlink) for link in links] == [(target, 2), (target, 2), (target, 1)]
+
+
+@pytest.mark.parametrize("first", ["../beside", "missing", "folder/up", "b"])
+def test_a_link_can_only_be_another_name_of_an_equal_one(place: Path, first: str) -> None:
+    """The text of `folder/up` stays inside only from where that is."""
+    second = member("b", tarfile.SYMTYPE, "folder")
+    second.pax_headers = {"OUTLIVE.same_as": first}
+    state = archive(member("folder", tarfile.DIRTYPE), member("folder/up", tarfile.SYMTYPE, "../beside"), second)
+    with pytest.raises(Misbehaviour, match="another name"):
+        restore(DirectoryDriver(place), state)
+
+
 @pytest.mark.slow  # it takes root
 def test_files_of_two_file_systems_are_no_links_to_each_other(place: Path) -> None:
     with contextlib.ExitStack() as mounts:

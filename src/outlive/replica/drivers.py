@@ -43,6 +43,8 @@ _ABSOLUTE = "OUTLIVE.absolute"
 """Marks a link that has to be absolute again: a relative one leads elsewhere once the service moves it."""
 _AS_WRITTEN = "as written"
 """Its value where the link leads up to the directory, and goes on by the service's very text. Else that was tidied."""
+_SAME_AS = "OUTLIVE.same_as"
+"""Has the first name of a symbolic link with several. As tar's own hard link, it would escape the check of its text."""
 _ATTRIBUTE = "OUTLIVE.xattr."
 """Begins the key of an extended attribute in an archive. Name and value are in hex, for they may be any bytes."""
 
@@ -380,6 +382,8 @@ def _add(archive: tarfile.TarFile, path: Path, root: Path, names: dict[tuple[int
             info.linkname, info.pax_headers = os.path.relpath(root, path.parent) + rest, {_ABSOLUTE: _AS_WRITTEN}
         elif path.readlink().is_absolute():
             info.pax_headers = {_ABSOLUTE: "1"}
+        if found.st_nlink > 1 and (first := names.setdefault(inode, info.name)) != info.name:
+            info.pax_headers = {**info.pax_headers, _SAME_AS: first}
         archive.addfile(info)
     elif inode in names:
         info.type, info.linkname = tarfile.LNKTYPE, names[inode]
@@ -446,6 +450,7 @@ def _extract(archive: tarfile.TarFile, root: Path, later: Path) -> None:
         else:
             raise Misbehaviour(f"the state holds {member.name!r}, which is neither file, directory nor link")
     _make_links(links, root, later)
+    _join_links(links, root)
     for path, mode in reversed(directories):
         fsync_path(path)
         path.chmod(mode & 0o7777)
@@ -467,6 +472,17 @@ def _make_links(links: Sequence[tarfile.TarInfo], root: Path, later: Path) -> No
                 raise Misbehaviour(f"the state holds a link out of its directory, to {link.linkname!r}")
             (root / link.name).unlink()
             (root / link.name).symlink_to(target)
+
+
+def _join_links(links: Sequence[tarfile.TarInfo], root: Path) -> None:
+    """Give a symbolic link its other names back. All texts are checked by now, so none may change by that."""
+    texts = {link.name: os.readlink(root / link.name) for link in links}
+    for link in links:
+        if (first := link.pax_headers.get(_SAME_AS)) is not None:
+            if first == link.name or texts.get(first) != texts[link.name]:
+                raise Misbehaviour(f"the state holds {link.name!r} as another name of {first!r}, which it can't be")
+            (root / link.name).unlink()
+            os.link(root / first, root / link.name, follow_symlinks=False)
 
 
 def _safe_name(name: str) -> PurePosixPath:
