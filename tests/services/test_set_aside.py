@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
+import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
@@ -122,7 +124,10 @@ def test_one_that_ends_the_service_after_its_answer_is_left_to_the_operator(serv
 @pytest.mark.slow
 @pytest.mark.timeout(180)
 def test_a_read_that_ends_the_service_after_its_answer_is_not_repeated_for_ever(services: Services) -> None:
-    """It is a sample read, so checkpoints and restores send it."""
+    """It is a sample read, so checkpoints and restores send it.
+
+    Not every copy has to name it. One whose service ends while it is sampled drops the read at once.
+    """
     project = services.project("node/orders.js")
     (project / "node_modules").symlink_to(node_modules())
     shop = services.start(("node", "orders.js"), "--snapshot", "http", "--snapshot-entries", "6", project=project)
@@ -130,12 +135,17 @@ def test_a_read_that_ends_the_service_after_its_answer_is_not_repeated_for_ever(
         assert client.ask("GET", "/report").status == 200
     mails: list[str] = []
 
-    def all_hold_it_back() -> bool:
-        mails.append(f"{len(mails)}@shop")
-        order(shop, mails[-1])
-        return shop.log().count(HELD_BACK) >= 3
+    def all_outlive_their_checkpoints() -> bool:
+        """For longer than it takes to tell peers of the read, and for the read to end a service."""
+        before, until = len(shop.log()), time.monotonic() + 3
+        while time.monotonic() < until:
+            mails.append(f"{len(mails)}@shop")
+            order(shop, mails[-1])
+        since = shop.log()[before:]
+        takers = set(re.findall(r"^(r\d) .* checkpoint room=", since, re.MULTILINE))
+        return len(takers) == 3 and "no address: the boss" not in since
 
-    eventually(all_hold_it_back, 90, "each copy has named the read")
+    eventually(lambda: all_outlive_their_checkpoints() and all_outlive_their_checkpoints(), 120, "no service ends")
     assert "GET /report" in shop.log().partition(HELD_BACK)[2].splitlines()[0]
     shop.settled()
     assert states(shop, "/orders") == [mails] * 3
