@@ -130,8 +130,12 @@ class MemoryOrdering:
         self.leads = False
 
     @property
+    def point(self) -> Slot:
+        return max(min(len(self.log), self.heard), self.base.slot)
+
+    @property
     def last_index(self) -> Index:
-        return self._end(max(min(len(self.log), self.heard), self.base.slot))
+        return self._end(self.point)
 
     def entries(self, after: Slot) -> list[Delivered]:
         if after < self.base.slot:
@@ -140,10 +144,9 @@ class MemoryOrdering:
         return [Delivered(point, self._end(point - 1) + 1, self.log[point - 1]) for point in range(after + 1, last + 1)]
 
     def status(self) -> OrderingStatus:
-        end = max(min(len(self.log), self.heard), self.base.slot)
         role = "leader" if self.leads else "follower"
         leader, leadership = ("r1", self.leadership) if self.leads else (None, None)
-        return OrderingStatus(role, leader, leadership, end, len(self.log), self._end(end), {})
+        return OrderingStatus(role, leader, leadership, self.point, len(self.log), self.last_index, {})
 
     def _end(self, point: Slot) -> Index:
         """Return the index of the last command up to and in `point`."""

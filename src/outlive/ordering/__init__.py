@@ -70,6 +70,11 @@ class Ordering(Protocol):
         ...
 
     @property
+    def point(self) -> Slot:
+        """How far `entries` reaches."""
+        ...
+
+    @property
     def last_index(self) -> Index:
         """The index of the last command that is known here."""
         ...

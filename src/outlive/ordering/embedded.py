@@ -210,6 +210,11 @@ class EmbeddedOrdering:
         return self._history.base
 
     @property
+    def point(self) -> Slot:
+        """How far `entries` reaches."""
+        return self._history.last
+
+    @property
     def last_index(self) -> Index:
         """The index of the last command that is known here."""
         return self._history.last_index

@@ -218,6 +218,8 @@ def listed(names: Iterable[str]) -> str:
 
 def without_fields(digests: bytes) -> bytes:
     """Return digests that say nothing of the fields: copies may for a while differ in which ones they leave out."""
+    if len(digests) == DIGEST_BYTES:  # asked for each command
+        return digests[_STATUS] + _NO_FIELDS + digests[_BODY]
     rest = bytearray(digests)
     for start in range(0, len(digests), DIGEST_BYTES):
         rest[start + _REQUEST.start : start + _FIELDS.stop] = _NO_FIELDS

@@ -268,18 +268,22 @@ class Connection(asyncio.Protocol):
         try:
             outcome = self._parser.feed(data)
             while outcome is not None:
-                if self._is_last(outcome) and len(self._calls) > 1:
+                # Last: the service closes, a 204 or 304 announces a body, or more bytes may come.
+                is_last = not self._parser.keep_alive or _may_send_more(outcome)
+                if is_last and len(self._calls) > 1:
                     # The later calls are lost anyway, and this answer may be to one of them: uvicorn refuses at once
                     # what it can't parse, and `http.server` goes on if a handler gives no answer.
                     self._fail(CallFailed(Fate.LOST, LAST_TOO_EARLY))
                     return
                 self.moved_at = self._loop.time()
-                if self._may_still_be_at_work(outcome) and self._transport is not None:
+                if is_last and self._lets_finish and self._transport is not None:
+                    # Its handler may write more. If we stopped reading first, that would raise, and not at every copy.
                     self._let_finish(outcome)
                     # We end our side and keep reading. So what it makes of an unread body comes before the next call.
                     with contextlib.suppress(OSError):
                         self._transport.write_eof()
                     return
+                self._used, self._retired = True, self._retired or is_last
                 self._pass_on(outcome)
                 outcome = self._parser.feed(b"") if self._calls else None
             if self._parser.started:
@@ -297,22 +301,10 @@ class Connection(asyncio.Protocol):
         After a 5xx uvicorn closes without saying so. Other servers refuse a body unread, and take it for the next call.
         If more calls are on their way, the connection stays for their answers.
         """
-        self._used, self._retired = True, self._retired or self._is_last(outcome)
         is_spoiled = self._retired or outcome.status >= (400 if self._body_bytes else 500)
         if is_spoiled and len(self._calls) == 1 and self._transport is not None:
             self._transport.close()
         self._calls.popleft()(outcome)
-
-    def _may_still_be_at_work(self, outcome: Outcome) -> bool:
-        """Say whether the answer to the only call is held until the service closes or is quiet.
-
-        Its handler may write more. If we stopped reading first, such a write would raise, and not at every copy.
-        """
-        return self._lets_finish and self._is_last(outcome)
-
-    def _is_last(self, outcome: Outcome) -> bool:
-        """Say whether no answer can follow: the service closes, a 204 or 304 announces a body, or more may come."""
-        return not self._parser.keep_alive or _may_send_more(outcome)
 
     def _let_finish(self, answer: Answer) -> None:
         self._finishing, self._received_at, self._retired = answer, self._loop.time(), True

@@ -129,7 +129,7 @@ NOTED = Outcome(204, b"", b"")
 """What comes of a command that is for the replicas."""
 
 
-class Answered(NamedTuple):
+class Answered(msgspec.Struct, frozen=True, gc=False):
     """A command, and what this copy answered."""
 
     at: Index
@@ -302,7 +302,7 @@ class Majority:
 
     def _note_answer(self, answered: Answered, digest: bytes) -> None:
         """Tell those who follow this copy's answers, whether or not the peers will hear of this one."""
-        index, command, _ = answered
+        index, command = answered.at, answered.command
         if index == self.last_call.call.index:
             self.last_call.write(SentCommand())
         self._hold_until_agreed(answered)

@@ -202,7 +202,7 @@ class LogAhead:
             self._look_at(entry)
         if entries:
             self.on_news()
-            if self._read < self._ordering.status().point:
+            if not self.caught_up:
                 self._loop.call_soon(self.look)
 
     @property
@@ -218,7 +218,7 @@ class LogAhead:
     @property
     def caught_up(self) -> bool:
         """Whether all of the log that is known here was read."""
-        return self._read >= self._ordering.status().point
+        return self._read >= self._ordering.point
 
     @property
     def version(self) -> int:

@@ -88,7 +88,7 @@ class Past:
         self.membership = membership
         self.base = base
         self._log = log
-        self._end = log[-1].point if log else base.slot
+        self.point = log[-1].point if log else base.slot
         self.last_index: Index = log[-1].first_index + log[-1].batch.size - 1 if log else base.index
 
     def propose(self, batch: Batch, *, while_low: bool = False) -> bool:
@@ -97,7 +97,7 @@ class Past:
 
     def read_barrier(self, done: Callable[[Slot], None]) -> None:
         """Name the end."""
-        asyncio.get_running_loop().call_soon(done, self._end)
+        asyncio.get_running_loop().call_soon(done, self.point)
 
     def entries(self, after: Slot) -> list[Delivered]:
         """Return some of what follows `after`."""
@@ -126,7 +126,7 @@ class Past:
 
     def status(self) -> OrderingStatus:
         """Return the end. Nobody else is there to try what is in question."""
-        return OrderingStatus("leader", None, None, self._end, self._end, self.last_index, {})
+        return OrderingStatus("leader", None, None, self.point, self.point, self.last_index, {})
 
 
 class Nobody:
