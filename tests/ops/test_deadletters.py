@@ -310,11 +310,11 @@ async def test_an_undecided_command_is_set_aside_by_an_operator(
     assert (row["index"], row["request"], row["cause"]) == (1, "POST /poison", "undecided")
     assert (await desk.ask("POST /deadletters/1/retry"))[1]["code"] == "undecided"
     with monkeypatch.context() as patched:
-        rulings = desk.copy.majority.rulings
+        suspects = desk.copy.majority.suspects
 
         def propose(_: Batch, *, while_low: bool) -> bool:
             patched.setattr(limits, "UNDECIDED_SECONDS", 60)
-            rulings.undecided = 0
+            suspects.undecided = 0
             return True
 
         patched.setattr(host.ordering, "propose", propose)

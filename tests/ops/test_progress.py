@@ -33,7 +33,7 @@ def test_work_that_starts_over_or_stands_still_promises_no_time() -> None:
 async def test_a_replay_that_stands_before_a_suspect_says_so() -> None:
     copy = alone.Copy()
     assert obstacle(copy.applier, copy.lane) == ""
-    copy.majority.rulings.failed(1, "ended")
+    copy.majority.suspects.failed(1, "ended")
     assert obstacle(copy.applier, copy.lane).startswith("command 1 waits for a decision")
     await copy.close()
 

@@ -97,7 +97,7 @@ def test_what_an_operator_has_to_see_to() -> None:
     assert view.troubles([READY, DOWN]) == []
     kept = READY | {"log_kept_why": "413"}
     assert view.troubles([kept, kept | {"name": "r2"}]) == [
-        "a restore or its drill failed at r1, r2, and no log is cut meanwhile: 413"
+        "a restore or its drill failed (reported by r1, r2), and no log is cut meanwhile: 413"
     ]
     starting = kept | {"state": "starting"}
     assert view.troubles([starting, starting | {"name": "r2"}])[-1].startswith("no copy serves: ")

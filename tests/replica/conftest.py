@@ -9,11 +9,12 @@ import pytest
 import uvloop
 from tests.replica.drilled import Drilled
 from tests.replica.parts import TinyService
+from tests.replica.three import Three
 
 from outlive import limits
 from outlive.protocols.fields import HttpLimits
 from outlive.replica import calls, majority
-from outlive.replica.rulings import Rulings
+from outlive.replica.suspects import Suspects
 from outlive.replica.upstream import Upstream
 
 ASYNCIO: Mapping[str, Callable[[], asyncio.AbstractEventLoop]] = {"asyncio": asyncio.new_event_loop}
@@ -37,18 +38,18 @@ async def nothing_unhandled() -> AsyncIterator[None]:
 
 
 @pytest.fixture(autouse=True)
-async def rulings_closed(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[None]:
+async def suspects_closed(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[None]:
     """Stop each sweep before the loop shuts down. A save that it begins then never runs, and fails some later test."""
-    made: list[Rulings] = []
+    made: list[Suspects] = []
 
-    def noted(*args: Any) -> Rulings:
-        made.append(Rulings(*args))
+    def noted(*args: Any) -> Suspects:
+        made.append(Suspects(*args))
         return made[-1]
 
-    monkeypatch.setattr(majority, "Rulings", noted)
+    monkeypatch.setattr(majority, "Suspects", noted)
     yield
-    for rulings in made:
-        rulings.close()
+    for suspects in made:
+        suspects.close()
 
 
 @pytest.fixture
@@ -90,3 +91,16 @@ def drilled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Drilled:
 def no_late_hang_up(monkeypatch: pytest.MonkeyPatch) -> None:
     """A stall of a busy machine would turn a prompt hang-up into the server's timeout."""
     monkeypatch.setattr(calls, "SERVER_TIMEOUT_SECONDS_MIN", 60)
+
+
+@pytest.fixture
+async def three(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Three]:
+    """Three copies and three commands, with short waits."""
+    monkeypatch.setattr(limits, "SWEEP_SECONDS", 0.005)
+    monkeypatch.setattr(limits, "UNDECIDED_SECONDS", 0.05)
+    monkeypatch.setattr(limits, "REPROPOSE_SECONDS", 0.05)
+    monkeypatch.setattr(limits, "REST_SECONDS", 0.0)
+    three = Three(tmp_path, 3)
+    yield three
+    for view in three.views.values():
+        view.close()

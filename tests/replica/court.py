@@ -134,7 +134,7 @@ class Member(Copy):
         if self.applier.in_flight:
             first = self.applier.current_index
             self.applier.stop()
-            self.majority.rulings.failed(first, "silent" if failed.fate is Fate.SILENT else "ended")
+            self.majority.suspects.failed(first, "silent" if failed.fate is Fate.SILENT else "ended")
         self._begin_again()
 
     def kill(self) -> None:

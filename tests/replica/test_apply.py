@@ -483,7 +483,7 @@ async def test_a_repeated_command_waits_for_the_first_in_the_pipeline(pipelined:
 async def test_a_suspect_goes_alone_on_a_connection_of_its_own(pipelined: Copy) -> None:
     held = Held()
     pipelined.service.answer = held.keep
-    pipelined.majority.rulings.failed(3, "ended")
+    pipelined.majority.suspects.failed(3, "ended")
     pipelined.ordering.log = [batch_of(*map(command, range(1, 7)))]
     pipelined.start()
     for together in ([b"1", b"2"], [b"3"], [b"4", b"5", b"6"]):

@@ -449,7 +449,7 @@ async def test_upgrades_past_the_bound_are_refused_and_a_closed_replica_takes_no
 async def test_no_stream_begins_while_a_command_is_in_question(copy: Copy) -> None:
     """It could keep the service from the command's trial."""
     answers: list[Outcome] = []
-    copy.applier.majority.rulings.failed(1, "ended")
+    copy.applier.majority.suspects.failed(1, "ended")
     copy.desk.upgrade(call(method=b"GET"), None, float("inf"), lambda outcome, _: answers.append(outcome))
     assert answers == [NOT_READY]
 

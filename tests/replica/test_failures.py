@@ -125,7 +125,7 @@ async def test_what_was_sent_with_an_undecided_command_holds_no_passed_calls_up(
     copy = Copy()
     copy.applier.alone_until = 2
     assert copy.applier.is_trying
-    copy.applier.majority.rulings.undecided = 1
+    copy.applier.majority.suspects.undecided = 1
     assert not copy.applier.is_trying
 
 

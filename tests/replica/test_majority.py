@@ -109,7 +109,7 @@ async def test_a_failure_while_it_loads_does_not_cost_a_copy_the_vote_that_it_ow
     three = Three(tmp_path, 1)
     await with_other_fields(three, {ONE: Outcome(200, b"", b"")}, {ONE: Outcome(500, b"", b"")})
     assert [trouble.transient for trouble in three.troubles[ONE]] == [True]
-    assert not three.views[ONE].rulings.awaits_ruling(1)
+    assert not three.views[ONE].suspects.awaits_ruling(1)
 
 
 async def test_a_copy_that_can_not_give_its_old_answer_under_other_fields_waits_for_a_ruling(tmp_path: Path) -> None:
@@ -117,7 +117,7 @@ async def test_a_copy_that_can_not_give_its_old_answer_under_other_fields_waits_
     three = Three(tmp_path, 1)
     await with_other_fields(three, {ONE: Outcome(200, b"", b"one")}, {ONE: Outcome(200, b"", b"other")})
     assert three.troubles[ONE]
-    assert three.views[ONE].rulings.awaits_ruling(1)
+    assert three.views[ONE].suspects.awaits_ruling(1)
 
 
 @pytest.mark.parametrize("full", [False, True])
@@ -431,9 +431,9 @@ async def test_an_operator_decides_if_the_copies_that_are_asked_again_never_answ
         view.before_sending(1)
         assert view.wrong.at == 1, "or a service that is back before the next word of a peer is believed"
         rebuild(three, me)
-        view.rulings.failed(1, "ended", tried=True)
-    await until(lambda: not three.views[ONE].rulings.let_in(1) and three.views[ONE].rulings.undecided == 1)
-    assert not three.views[ONE].rulings.is_due_for_trial(1)
+        view.suspects.failed(1, "ended", tried=True)
+    await until(lambda: not three.views[ONE].suspects.let_in(1) and three.views[ONE].suspects.undecided == 1)
+    assert not three.views[ONE].suspects.is_due_for_trial(1)
     assert len(three.log) == 1, "neither may say that it never answered"
 
 
@@ -445,8 +445,8 @@ async def test_a_split_is_undecided_also_at_a_copy_that_lost_its_answer(
         monkeypatch.setattr(limits, name, 0.01)
     view = lose_answer(Three(tmp_path, 1), ONE)
     view.agreement.on_split(1)
-    await until(lambda: view.rulings.undecided == 1)
-    assert view.rulings.let_in(1), "it may still be asked again"
+    await until(lambda: view.suspects.undecided == 1)
+    assert view.suspects.let_in(1), "it may still be asked again"
 
 
 async def test_a_refusal_where_most_have_forgotten_costs_no_rebuild(tmp_path: Path) -> None:

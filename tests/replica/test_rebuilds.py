@@ -127,10 +127,10 @@ async def test_a_copy_that_is_given_up_keeps_no_later_command_open(
     if ruling.cause == "differs":
         three.answer(TWO, 2, b"two")
     else:
-        three.views[TWO].rulings.failed(2, "ended", tried=True)
+        three.views[TWO].suspects.failed(2, "ended", tried=True)
     await until(lambda: three.troubles[THREE] and TWO in three.views[THREE].rulings.reported(2))
     rebuilds.judge(differs(1), 0)
-    assert three.views[THREE].rulings.let_in(2), "after one difference, its answer may still make the majority"
+    assert three.views[THREE].suspects.let_in(2), "after one difference, its answer may still make the majority"
     rebuilds.judge(differs(1), 1)
     await until(lambda: three.views[ONE].rulings.of(2) == ruling)
 

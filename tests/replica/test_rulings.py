@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from pathlib import Path
 
 import pytest
 from hypothesis import given, settings
@@ -13,58 +11,25 @@ from structlog.testing import capture_logs
 from tests.replica.court import Court
 from tests.replica.crowd import Network
 from tests.replica.parts import batch_of, command, until
-from tests.replica.three import ONE, THREE, TWO, Three
+from tests.replica.three import ONE, THREE, TWO, Three, causes
 
 from outlive import limits
-from outlive.durable import without_checksum
-from outlive.errors import LogsDiffer, StorageBroken
+from outlive.errors import LogsDiffer
 from outlive.replica.answers import AnswerDigest
 from outlive.replica.letters import letter
 from outlive.replica.notes import Report, Resume, SetAside, Unrepeatable, note_command, note_of
-from outlive.replica.rulings import Rulings
 from outlive.replica.sessions import SessionTable
-from outlive.types import Ballot, Index, Outcome, ReplicaId
+from outlive.types import Index, Outcome
 from outlive.wire import decode_batch
-
-
-@pytest.fixture
-async def three(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Three]:
-    monkeypatch.setattr(limits, "SWEEP_SECONDS", 0.005)
-    monkeypatch.setattr(limits, "UNDECIDED_SECONDS", 0.05)
-    monkeypatch.setattr(limits, "REPROPOSE_SECONDS", 0.05)
-    monkeypatch.setattr(limits, "REST_SECONDS", 0.0)
-    three = Three(tmp_path, 3)
-    yield three
-    for view in three.views.values():
-        view.close()
-
-
-def causes(three: Three, index: int = 1) -> list[str | None]:
-    rulings = [view.rulings.of(index) for view in three.views.values()]
-    return [None if ruling is None else ruling.cause for ruling in rulings]
 
 
 async def test_a_command_that_ends_every_service_is_tried_once_more_and_set_aside_by_all(three: Three) -> None:
     for view in three.views.values():
-        view.rulings.failed(1, "ended")
-    assert [view.rulings.let_in(1) for view in three.views.values()] == [True, False, False], "the leader tries it"
-    three.views[ONE].rulings.failed(1, "ended")
+        view.suspects.failed(1, "ended")
+    assert [view.suspects.let_in(1) for view in three.views.values()] == [True, False, False], "the leader tries it"
+    three.views[ONE].suspects.failed(1, "ended")
     await until(lambda: causes(three) == ["ended"] * 3)
     assert causes(three, 2) == [None] * 3
-
-
-async def test_a_suspect_that_a_peer_answered_with_503_waits_for_reads(three: Three) -> None:
-    """It gets no more time, so a slow read would have it set aside."""
-    view = three.views[TWO]
-    view.rulings.failed(1, "ended")
-    three.answer(ONE, 1)  # it has loaded
-    view.rulings.failed(2, "ended")
-    three.answer(ONE, 2, status=503)
-    await until(lambda: view.agreement.is_peer_past(2))
-    view.rulings.is_reading = lambda: True
-    assert [view.rulings.let_in(index) for index in (1, 2)] == [True, False]
-    view.rulings.is_reading = lambda: False
-    assert view.rulings.let_in(2)
 
 
 async def test_a_replica_ends_if_reports_set_aside_what_it_knows_to_be_answered(three: Three) -> None:
@@ -106,107 +71,10 @@ async def test_a_snapshot_with_another_letter_of_a_command_is_dropped_when_that_
     assert dropped == ([1] if is_undone else [])
 
 
-@pytest.mark.parametrize(("leader", "next_one", "last"), [(ONE, TWO, THREE), (TWO, ONE, THREE), (THREE, ONE, TWO)])
-async def test_one_copy_joins_a_trial_after_each_wait(
-    three: Three, monkeypatch: pytest.MonkeyPatch, leader: ReplicaId, next_one: ReplicaId, last: ReplicaId
-) -> None:
-    """A second wait for the leader's own place would use up most of the client's time."""
-    for name in (next_one, last):
-        status = three.orderings[name].status()._replace(role="follower", leadership=Ballot(1, leader))
-        monkeypatch.setattr(three.orderings[name], "status", lambda status=status: status)
-        three.views[name].rulings.failed(1, "ended")
-        assert not three.views[name].rulings.let_in(1)
-    loop = asyncio.get_running_loop()
-    later = loop.time() + 1.5 * limits.TRIAL_SECONDS
-    with monkeypatch.context() as clock:
-        clock.setattr(loop, "time", lambda: later)
-        assert [three.views[name].rulings.let_in(1) for name in (next_one, last)] == [True, False]
-
-
-async def test_a_command_that_was_there_when_somebody_killed_the_services_is_executed(three: Three) -> None:
-    for view in three.views.values():
-        view.rulings.failed(1, "ended")
-    assert three.views[ONE].rulings.let_in(1)
-    three.answer(ONE, 1)
-    await until(lambda: three.views[TWO].rulings.let_in(1) and three.views[THREE].rulings.let_in(1))
-    three.answer(TWO, 1)
-    await until(lambda: three.views[THREE].agreement.agreed == 1)
-    assert causes(three) == [None] * 3
-
-
-async def test_a_command_that_waited_for_reads_is_tried_alone_before_it_is_blamed(three: Three) -> None:
-    for view in three.views.values():
-        view.rulings.failed(1, "silent", alone=False)
-    for _ in range(10):
-        await asyncio.sleep(0.005)
-        assert causes(three) == [None] * 3
-    assert three.views[ONE].rulings.let_in(1)
-    three.views[ONE].rulings.failed(1, "silent")
-    await until(lambda: causes(three) == ["silent"] * 3)
-
-
-async def test_a_follower_takes_no_reads_once_it_may_follow_a_peer_through_a_suspect(three: Three) -> None:
-    """If a read ended its service then, it would blame the command."""
-    rulings = three.views[TWO].rulings
-    rulings.failed(1, "ended")
-    assert not rulings.is_due_for_trial(1)
-    three.answer(ONE, 1)
-    await until(lambda: rulings.is_due_for_trial(1))
-
-
-@pytest.mark.parametrize("fails_late", [False, True])
-async def test_a_copy_tries_what_one_peer_has_answered_though_another_has_reported_it(
-    three: Three, fails_late: bool
-) -> None:
-    one, two, third = (view.rulings for view in three.views.values())
-    for rulings in (one, two) if fails_late else (one, two, third):
-        rulings.failed(1, "ended")
-    await until(lambda: one.let_in(1))
-    three.answer(ONE, 1)
-    await until(lambda: two.let_in(1) and three.views[THREE].agreement.is_peer_past(1))
-    two.failed(1, "ended")
-    await until(lambda: third.reported(1).get(TWO) == b"")
-    if fails_late:
-        third.failed(1, "ended")
-    await until(lambda: third.let_in(1))
-    assert causes(three) == [None] * 3
-    three.answer(THREE, 1)
-    await until(lambda: three.views[TWO].agreement.agreed == 1)
-
-
-async def assert_no_operator_is_called(rulings: Rulings) -> None:
-    """Look for twice the time after which one would be."""
-    for _ in range(20):
-        await asyncio.sleep(limits.UNDECIDED_SECONDS / 10)
-        assert not rulings.undecided
-
-
-async def test_no_operator_is_called_while_the_replay_has_not_come_to_the_suspect(three: Three) -> None:
-    view = three.views[ONE]
-    for me in three.views:
-        three.answer(me, 1)
-    await until(lambda: view.agreement.agreed == 1)
-    view.rulings.failed(2, "ended")
-    view.restart(0, 0, three.orderings[ONE].membership, SessionTable())
-    await assert_no_operator_is_called(view.rulings)
-    three.answer(ONE, 1)
-    await until(lambda: view.rulings.undecided == 2)
-
-
-async def test_no_operator_is_called_while_the_trial_goes_on(three: Three) -> None:
-    """With a long `call_seconds` it takes minutes."""
-    rulings = three.views[ONE].rulings
-    rulings.failed(1, "ended")
-    assert rulings.let_in(1)
-    await assert_no_operator_is_called(rulings)
-    three.answer(ONE, 1)
-    await until(lambda: rulings.undecided == 1)
-
-
 async def test_a_command_that_hangs_a_majority_is_set_aside_at_once(three: Three) -> None:
     three.answer(THREE, 1)
     for me in (ONE, TWO):
-        three.views[me].rulings.failed(1, "silent")
+        three.views[me].suspects.failed(1, "silent")
     await until(lambda: causes(three) == ["silent"] * 3)
     assert [trouble.at for trouble in three.troubles[THREE]] == [1], "it has executed what is set aside"
 
@@ -215,14 +83,14 @@ async def test_a_copy_that_hangs_in_what_is_set_aside_waits_for_it_no_longer(thr
     """A peer had answered it, so it would have got ten times as long."""
     three.views[THREE].last_sent = lambda: 1
     for me in (ONE, TWO):
-        three.views[me].rulings.failed(1, "silent")
+        three.views[me].suspects.failed(1, "silent")
     await until(lambda: causes(three) == ["silent"] * 3)
     assert [[trouble.at for trouble in three.troubles[me]] for me in (ONE, TWO, THREE)] == [[], [], [1]]
 
 
 async def test_when_one_gave_up_and_the_others_differ_the_command_is_set_aside(three: Three) -> None:
     """Who will never answer is not waited for."""
-    three.views[ONE].rulings.failed(1, "silent")
+    three.views[ONE].suspects.failed(1, "silent")
     await until(lambda: len(three.log) == 4 and three.views[TWO].ahead.known == three.views[THREE].ahead.known == 4)
     three.answer(TWO, 1, b"one")
     three.answer(THREE, 1, b"another")
@@ -243,64 +111,13 @@ async def test_reports_are_compared_as_answers_are_while_replicas_ignore_other_f
 
 
 async def test_one_copys_report_sets_nothing_aside(three: Three) -> None:
-    three.views[THREE].rulings.failed(1, "silent")
+    three.views[THREE].suspects.failed(1, "silent")
     await until(lambda: len(three.log) == 4)
     three.answer(ONE, 1)
-    assert not three.views[THREE].rulings.let_in(1)
+    assert not three.views[THREE].suspects.let_in(1)
     three.answer(TWO, 1)
-    await until(lambda: three.views[THREE].rulings.let_in(1))
+    await until(lambda: three.views[THREE].suspects.let_in(1))
     assert causes(three) == [None] * 3
-
-
-async def test_a_command_that_is_only_slow_here_gets_more_time(three: Three) -> None:
-    three.answer(ONE, 1)
-    rulings = three.views[THREE].rulings
-    await until(lambda: three.views[THREE].agreement.is_peer_past(1))
-    rulings.failed(1, "silent")
-    assert rulings.let_in(1)
-    rulings.failed(1, "silent")
-    assert not rulings.let_in(1), "it has had its time"
-
-
-async def test_what_fails_at_two_copies_is_tried_no_more(three: Three) -> None:
-    three.views[TWO].rulings.failed(1, "silent")
-    await until(lambda: len(three.log) == 4 and three.views[THREE].ahead.known == 4)
-    three.views[THREE].rulings.failed(1, "ended")
-    await until(lambda: causes(three) == ["silent"] * 3)
-
-
-async def test_nobody_reports_what_a_majority_has_answered(three: Three) -> None:
-    """That would say that it never answered."""
-    rulings = three.views[TWO].rulings
-    rulings.failed(1, "ended")
-    three.answer(ONE, 1)
-    three.answer(TWO, 1)
-    await until(lambda: three.views[TWO].agreement.agreed == 1)
-    rulings.report(1, "ended")
-    await until(lambda: rulings.let_in(1))
-    assert len(three.log) == 3
-
-
-async def test_a_report_is_told_once_it_is_on_disk_and_forgotten_once_a_majority_answered(
-    three: Three, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(limits, "REPROPOSE_SECONDS", 0.01)
-    with monkeypatch.context() as full, capture_logs() as logs:
-        full.setattr("outlive.replica.reports.replace_file", refuse)
-        three.views[THREE].rulings.failed(1, "silent")
-        await until(lambda: len(logs) > 3)
-        assert len(three.log) == 3
-    assert "reports can't be kept" in {entry["event"] for entry in logs}
-    await until(lambda: len(three.log) > 3)
-    file = tmp_path / "r3" / "reports"
-    assert b"silent" in file.read_bytes()
-    three.answer(ONE, 1)
-    three.answer(TWO, 1)
-    await until(lambda: b"silent" not in file.read_bytes())
-
-
-def refuse(*_: object) -> None:
-    raise OSError(28, "No space left on device")
 
 
 async def test_an_operators_word_about_what_a_snapshot_holds_changes_nothing(three: Three) -> None:
@@ -385,11 +202,11 @@ async def test_a_letter_has_the_time_of_its_request(three: Three) -> None:
 
 
 async def test_when_the_only_one_who_could_decide_is_away_an_operator_may(three: Three) -> None:
-    three.views[TWO].rulings.failed(1, "silent")
+    three.views[TWO].suspects.failed(1, "silent")
     three.answer(ONE, 1)
-    await until(lambda: three.views[TWO].rulings.undecided == 1)
+    await until(lambda: three.views[TWO].suspects.undecided == 1)
     three.answer(THREE, 1)
-    await until(lambda: three.views[TWO].rulings.undecided == 0)
+    await until(lambda: three.views[TWO].suspects.undecided == 0)
 
 
 @pytest.mark.parametrize("away", ["sidecar", "service"])
@@ -401,76 +218,13 @@ async def test_when_two_differ_and_the_third_is_away_the_command_is_shown_to_the
         three.views[THREE].close()
     three.answer(ONE, 1, b"one")
     three.answer(TWO, 1, b"two")
-    await until(lambda: three.views[ONE].rulings.undecided == three.views[TWO].rulings.undecided == 1)
+    await until(lambda: three.views[ONE].suspects.undecided == three.views[TWO].suspects.undecided == 1)
     answered = three.views[ONE].answered(1)
     assert answered is not None
     assert answered.command.body == b"1"
     three.views[ONE].rulings.tell(SetAside(1, has_retrial=True))
     await until(lambda: three.troubles[ONE] and three.troubles[TWO])
     assert causes(three)[:2] == ["operator"] * 2
-
-
-async def test_a_command_is_undecided_though_the_service_that_tried_it_is_gone(three: Three) -> None:
-    one = three.views[ONE]
-    one.rulings.failed(1, "ended")
-    assert one.rulings.let_in(1)
-    three.answer(ONE, 1)
-    one.rulings.report(1, "differs")
-    one.restart(0, 0, three.orderings[ONE].membership, SessionTable())
-    await until(lambda: one.rulings.undecided == 1)
-
-
-async def test_a_report_is_stood_by_after_a_restart(three: Three) -> None:
-    three.views[TWO].rulings.failed(1, "silent")
-    await until(lambda: len(three.log) == 4)
-    again = three.start(TWO, first_life=False)
-    assert not again.rulings.let_in(1)
-    three.views[ONE].rulings.failed(1, "silent")
-    await until(lambda: causes(three) == ["silent"] * 3)
-
-
-async def test_a_flipped_bit_does_not_move_a_report_to_another_command(three: Three, tmp_path: Path) -> None:
-    three.views[TWO].rulings.failed(1, "silent")
-    await until(lambda: len(three.log) == 4)
-    reports = tmp_path / "r2" / "reports"
-    reports.write_bytes(reports.read_bytes().replace(b"\1", b"\3", 1))
-    with pytest.raises(StorageBroken, match="damaged"):
-        three.start(TWO, first_life=False)
-
-
-async def test_a_report_is_let_go_only_once_the_disk_knows_what_came_of_it(
-    three: Three, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """After a power cut the log may lack the ruling. With neither, the copy would answer what is set aside."""
-    monkeypatch.setattr(limits, "ANSWERS_SYNC_SECONDS", 3600)
-    ledger, reports = tmp_path / "r1" / "ledger", tmp_path / "r1" / "reports"
-    await until(ledger.exists)
-    durable = [ledger.read_bytes()]
-    monkeypatch.setattr("outlive.replica.kept_ledger.fsync_path", lambda path: durable.append(ledger.read_bytes()))
-    for me in (ONE, TWO):
-        three.views[me].rulings.failed(1, "silent")
-    await until(lambda: causes(three) == ["silent"] * 3 and len(without_checksum(reports.read_bytes())) == 1)
-    three.views.pop(ONE).close()
-    ledger.write_bytes(durable[-1])
-    del three.log[3:]
-    assert three.start(ONE, first_life=False).agreement.was_not_executed(1)
-
-
-async def test_who_may_have_answered_in_an_earlier_life_reports_nothing_and_an_operator_decides(
-    three: Three, tmp_path: Path
-) -> None:
-    """What it answered was lost in a power cut."""
-    for me in (ONE, TWO):
-        (tmp_path / f"r{me}" / "ledger").unlink(missing_ok=True)
-        view = three.start(me, first_life=False)
-        view.agreement.bound_forgotten(3)
-        view.rulings.failed(1, "silent")
-        assert not view.rulings.let_in(1)
-    await until(lambda: [three.views[me].rulings.undecided for me in (ONE, TWO)] == [1, 1])
-    assert len(three.log) == 3
-    three.views[ONE].rulings.tell(SetAside(1, has_retrial=True))
-    await until(lambda: causes(three) == ["operator"] * 3)
-    await until(lambda: three.views[ONE].rulings.undecided == 0)
 
 
 @pytest.mark.parametrize(("status", "part"), [(200, "the body"), (500, "status")])
@@ -499,12 +253,6 @@ async def test_when_all_answers_differ_all_that_follows_is_set_aside_until_an_op
     end = len(three.log)
     await until(lambda: causes(three, end + 1) == [None] * 3)
     assert causes(three, end - 1) == ["differs"] * 3
-
-
-async def test_damaged_reports_are_refused(three: Three, tmp_path: Path) -> None:
-    (tmp_path / "r2" / "reports").write_bytes(b"nonsense")
-    with pytest.raises(StorageBroken, match="damaged"):
-        three.start(ReplicaId(2))
 
 
 # --- whatever happens ------------------------------------------------------------------------------------------------

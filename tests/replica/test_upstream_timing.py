@@ -102,7 +102,7 @@ async def test_a_trial_waits_for_a_read_that_has_no_connection_yet() -> None:
         copy = test_reads.Copy(f"127.0.0.1:{busy.getsockname()[1]}")
         copy.pool.call(GET, b"GET", lambda answer: None)
         await until(lambda: copy.pool.waiting_seconds)
-        is_reading = copy.majority.rulings.is_reading()
+        is_reading = copy.majority.suspects.is_reading()
         await copy.close()
     assert is_reading
 

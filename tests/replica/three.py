@@ -91,3 +91,8 @@ def failed_at_most(tmp_path: Path) -> Three:
         three.answer(me, 1, status=500)
         three.answer(me, 2)
     return three
+
+
+def causes(three: Three, index: int = 1) -> list[str | None]:
+    rulings = [view.rulings.of(index) for view in three.views.values()]
+    return [None if ruling is None else ruling.cause for ruling in rulings]

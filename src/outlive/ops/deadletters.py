@@ -141,7 +141,7 @@ class DeadLetters:
         """The command that only an operator can decide about, answered or not; 0 if there is none."""
         if self._rulings.fatal is not None:
             return self._rulings.fatal.index
-        index = self._rulings.undecided
+        index = self._applier.majority.suspects.undecided
         return index if index > self._applier.majority.agreement.agreed else 0
 
     def _letters(self) -> list[Letter]:

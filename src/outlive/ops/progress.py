@@ -56,7 +56,7 @@ def obstacle(applier: Applier, lane: Upstream) -> str:
     """Say what keeps a replay from going on, if anything does."""
     if lane.waiting_seconds > limits.STALL_SECONDS_MAX and applier.current_command:
         return f"the service is busy with {request_line(applier.current_command.head)}"
-    if applier.majority.rulings.is_in_question(index := applier.applied + 1):
+    if applier.majority.suspects.is_in_question(index := applier.applied + 1):
         later = f"if none comes in {limits.UNDECIDED_SECONDS:g} s, it is left to an operator"
         return f"command {index} waits for a decision by the replicas ({later})"
     return ""

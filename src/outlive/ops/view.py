@@ -225,7 +225,8 @@ def _failed_restore(why: str, rows: Sequence[Row]) -> str:
     passed = max((drill["compared"] for drill in map(_drill, rows) if drill.get("result") == "passed"), default=0)
     is_outdated = all(drill.get("why") == why and drill["compared"] < passed for drill in map(_drill, failed))
     since = "but a later drill has passed elsewhere" if is_outdated else "and no log is cut meanwhile"
-    return f"a restore or its drill failed at {', '.join(row['name'] for row in failed)}, {since}: {why}"
+    names = ", ".join(row["name"] for row in failed)  # not where it failed: replicas tell each other of lost state
+    return f"a restore or its drill failed (reported by {names}), {since}: {why}"
 
 
 def _drill(row: Row) -> Row:

@@ -10,7 +10,7 @@ brings a dead or lagging copy back by its `starter`, `failures` says what follow
 `loading`; `quorum_watch` knows whether a majority answers.
 
 `majority` holds this copy to what the others answer: `agreement` compares digests of `answers`, which `peers` tell and
-a `kept_ledger` remembers, however the `voters` change.
+a `kept_ledger` remembers, however the `voters` change. `suspects` tries and reports the commands that fail here.
 `notes` reads ahead what the replicas tell each other in the log, `rulings` set aside by `reports` what
 can't be executed, and `letters` keep it; `halts` refuse all writes where copies differ, and `retrials` show whether
 they are equal again; `histories` find a copy that has parted in spite of all that. `omissions` has the failed

@@ -149,7 +149,7 @@ class Applier:
         self._ordering = ordering
         self._lane = lane
         self.majority = majority
-        majority.ahead.on_news = majority.rulings.on_news = self.advance
+        majority.ahead.on_news = majority.suspects.on_news = self.advance
         majority.last_sent = lambda: self.last_sent
         lane.patient = self._is_patient
         lane.lets_finish = True
@@ -274,7 +274,7 @@ class Applier:
         `until`            the inquest has the service rest       the inquest goes on
         `_quiet`           a checkpoint is due                    `resume`
         `_troubled`        a call has failed                      `settle`, or a rebuild
-        `rulings.let_in`   the command is in question             its turn here, or a ruling
+        `suspects.let_in`   the command is in question             its turn here, or a ruling
         `_may_follow`      other commands are at the service      they are answered, or a pipeline takes it
         """
         while self.running and not (self._troubled or self._quiet) and len(self._sent) < self._depth:
@@ -286,7 +286,7 @@ class Applier:
             verdict = self._verdict_on(turn)
             if self.holds or (self._sent and not self._may_follow(turn, verdict)):
                 return
-            if verdict.is_compared and turn.command and not self.majority.rulings.let_in(turn.index):
+            if verdict.is_compared and turn.command and not self.majority.suspects.let_in(turn.index):
                 return  # only a command in question is held; asked last, since a suspect is on trial once it is let in
             self._take(self._todo.popleft(), verdict)
 
@@ -314,9 +314,9 @@ class Applier:
     @property
     def is_trying(self) -> bool:
         """Whether commands are tried alone, or wait for that. They would get the blame for streams and passed calls."""
-        rulings = self.majority.rulings
-        has_suspects = self.applied < self.alone_until and not rulings.undecided  # those wait for the operator, too
-        return rulings.is_deciding or has_suspects or self.until != FOR_EVER
+        suspects = self.majority.suspects
+        has_suspects = self.applied < self.alone_until and not suspects.undecided  # those wait for the operator, too
+        return suspects.is_deciding or has_suspects or self.until != FOR_EVER
 
     @property
     def last_sent(self) -> Index:
@@ -394,10 +394,10 @@ class Applier:
         ahead = self._sent[-1].end
         if self._lane.single_use or self._sent[0].index <= self.alone_until or (ahead is not None and ahead.quiet):
             return False
-        rulings = self.majority.rulings
-        if command is None or verdict.outcome is not None or rulings.is_in_question(turn.index):
+        suspects = self.majority.suspects
+        if command is None or verdict.outcome is not None or suspects.is_in_question(turn.index):
             return False
-        if rulings.is_in_question(self._sent[0].index) or self.majority.is_call_kept(turn.index):
+        if suspects.is_in_question(self._sent[0].index) or self.majority.is_call_kept(turn.index):
             return False
         return command.request_id not in self._sent_ids
 
@@ -425,7 +425,7 @@ class Applier:
         self.executions += 1
         self.majority.before_sending(index)
         generation = self._generation
-        if self.majority.rulings.is_in_question(index):
+        if self.majority.suspects.is_in_question(index):
             self._lane.renew()  # or its failure could be that of the connection
         facts = (index, self._sent_time_ms, command.seed, command.request_id.hex().encode(), index)
         data = delivery_bytes(command.head, _INJECTED % facts, command.body)

@@ -4,7 +4,7 @@ A copy seldom decides that alone. It takes a failed call for an answer (`_outcom
 had just that call. In all other cases `recovery` rebuilds the copy, and here is chosen who looks into the cause:
 
     the command at the service   who looks into it
-    is not agreed yet            `rulings`: it is a suspect, and gets a trial
+    is not agreed yet            `suspects`: it gets a trial
     is agreed                    `inquest` if the service has ended; `omissions` if the command had got 503, or
                                  another 5xx and is cut off now
     there is none                `inquest` if the service has ended or takes no connection; nobody if it only hangs
@@ -83,6 +83,7 @@ class Failures:
     def begin(self, began_at: float) -> None:
         """A new service, started at that time, is about to get its first command."""
         self._began_at = began_at
+        self._majority.suspects.end_trial()
         if self.heartbeat is not None:
             self.heartbeat.reset()
 
@@ -271,7 +272,7 @@ class Failures:
         if self._majority.agreement.in_contract_state:
             self._starter.interrupted = calls  # it may have stored them, and will say so
         else:
-            self._majority.rulings.failed(calls.first, calls.cause, alone=calls.alone, tried=calls.tried)
+            self._majority.suspects.failed(calls.first, calls.cause, alone=calls.alone, tried=calls.tried)
 
     def _agreed_got_no_answer(self, first: Index, last: Index, *, alone: bool) -> None:
         """No ruling sets aside what is agreed. But one that got 503 is left out, once it is seen to be the cause.

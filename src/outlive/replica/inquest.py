@@ -16,7 +16,7 @@ do. Only a rest gives that, a time in which the service is sent nothing:
                 the command, and ends then, DEATHS_MAX times in a row, that command is to blame. A faulty restore may
                 be why, so starts from before the snapshots that no drill has tried come first
 
-A command under inquest is no suspect (see `rulings`). Nothing here sets it aside: only an operator may.
+A command under inquest is no suspect (see `suspects`). Nothing here sets it aside: only an operator may.
 """
 
 from __future__ import annotations

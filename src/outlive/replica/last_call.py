@@ -10,7 +10,7 @@ ready, and only for commands that are not agreed. Those go to the service alone.
     1      nothing                      sends 7 like any command
     2      nothing                      writes "7", and sends it
     3      7                            suspects 7; when it is its turn, writes "7, on trial", and sends it
-    4      7, on trial                  reports 7, as after any trial that has failed (`rulings`)
+    4      7, on trial                  reports 7, as after any trial that has failed (`suspects`)
 
 There is no fsync. The file only raises a suspicion: what a copy may report is told by its ledger.
 """

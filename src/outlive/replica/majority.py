@@ -1,8 +1,8 @@
 """What the majority says: which answers are agreed, and which commands are set aside.
 
-Nothing is counted here. `notes` reads the log ahead, `agreement` compares and counts answers, and `rulings` set aside
-what can't be executed. Here they are connected: for the applier, which executes, for whoever waits until something may
-leave, and for the recovery, which rebuilds a copy that differs.
+Nothing is counted here. `notes` reads the log ahead, `agreement` compares and counts answers, `suspects` reports what
+fails here, and `rulings` set aside what can't be executed. Here they are connected: for the applier, which executes,
+for whoever waits until something may leave, and for the recovery, which rebuilds a copy that differs.
 
 It also sees to what a copy must know after a crash: its `last_call`, and for a `contract` service `recalled` and the
 `wrong_mark`. It writes them around each command; `wrong_mark` lists who else sets that.
@@ -54,6 +54,7 @@ from outlive.replica.recalled import Recalled
 from outlive.replica.retrials import IN_A_REPLAY
 from outlive.replica.rulings import Rulings
 from outlive.replica.sessions import SessionTable, Verdict
+from outlive.replica.suspects import Suspects
 from outlive.replica.wrong_mark import WrongMark
 from outlive.types import Command, Index, Membership, Outcome, ReplicaId, Slot
 
@@ -177,7 +178,8 @@ class Majority:
         self.recalled = Recalled(directory, ledger.last)
         self.last_call = LastCall(directory, is_kept=not options.first_life)
         self.agreement = Agreement(me, channel, self.ahead, now_ms, ledger, wait=options.wait)
-        self.rulings = Rulings(me, ordering, self.ahead, self.agreement, directory / REPORTS, new_id)
+        self.rulings = Rulings(me, ordering, self.ahead, self.agreement, new_id)
+        self.suspects = Suspects(me, ordering, self.agreement, self.rulings, directory / REPORTS)
         self.histories = Histories(me, lambda: self.ahead.electorate, self._settled, _parted)
         self.logs = Logs(me, lambda: self.ahead.electorate, channel.peers, ledger.outvoted)
         self._open: deque[Answered] = deque()
@@ -221,6 +223,7 @@ class Majority:
                 retrial.agree()
         self.since_ms, self.since_index = self.agreement.median_ms, index
         self.loading.restart()
+        self.suspects.reset()
         self.rulings.reset(sessions)
         self.agreement.restart(index)
         self.ahead.restart(point, index, membership)
@@ -242,7 +245,7 @@ class Majority:
         """Take note that the service is about to get a command."""
         self.may_hold = index
         if self.is_call_kept(index):
-            self.last_call.write(SentCommand(index, on_trial=self.rulings.is_in_question(index)))
+            self.last_call.write(SentCommand(index, on_trial=self.suspects.is_in_question(index)))
         agreement = self.agreement
         if agreement.in_contract_state:
             # It goes with a peer's success as soon as that is due. So what peers have told is a failure, as a rule.
@@ -449,7 +452,7 @@ class Majority:
         if self.last_call.call.on_trial:  # a trial that an orderly stop cuts short has not failed
             self.last_call.write(SentCommand(self.last_call.call.index))
         self.agreement.close()
-        self.rulings.close()
+        self.suspects.close()
 
     def _settled(self) -> range:
         """Return the commands after which all copies have to be the same."""
@@ -465,7 +468,7 @@ class Majority:
             self.on_rebuild(Trouble(index, FORGOTTEN if on_record == UNKNOWN else SET_ASIDE, blame="nobody"))
             return
         if index > self.agreement.agreed and is_weakened(on_record):
-            self.rulings.report(index, "operator")  # it has no vote there, and would be rebuilt for ever
+            self.suspects.report(index, "operator")  # it has no vote there, and would be rebuilt for ever
         answered = self.answered(index)
         command = None if answered is None or answered.command.is_note else answered.command
         parts = {} if answered is None or command is None else self.digest_of.parts(answered.outcome)
@@ -517,7 +520,7 @@ class Majority:
                 time_ms = changed.command.time_ms
         note = Unrepeatable(self._me, index, request, differing, undone, equal_until, body, time_ms=time_ms)
         self.rulings.disown(note)
-        self.rulings.join_reports()
+        self.suspects.join_reports()
 
     def disown_state(self, last: Index, differing: str, equal_until: Index, peer: ReplicaId) -> None:
         """The same, if a drill has found that this copy and `peer` differ after the command at `last`."""
@@ -540,9 +543,10 @@ class Majority:
         if self.agreement.given(index):
             answered = self.answered(index)
             parts = {} if answered is None else self.digest_of.parts(answered.outcome)
-            self.rulings.report(index, "differs", parts)
+            self.suspects.report(index, "differs", parts)
 
     def _on_ruled(self, index: Index) -> None:
+        self.suspects.drop(index)
         answered, ruling = self.answered(index), self.rulings.of(index)
         if answered is not None and not answered.command.is_note and ruling is not None and ruling.blamed == index:
             self.last_set_aside = letter(index, answered.command, ruling.cause, ruling.differing)

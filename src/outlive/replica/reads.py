@@ -135,7 +135,7 @@ class Reads:
         self._agreement = applier.majority.agreement
         self._pool = pool
         self._passes = passes
-        applier.majority.rulings.is_reading = lambda: pool.busy or pool.waiting_seconds > 0
+        applier.majority.suspects.is_reading = lambda: pool.busy or pool.waiting_seconds > 0
         self._exclusive = exclusive
         pool.retries_if_running = not exclusive  # see `_on_answer`
         self._named = "", 0
@@ -233,12 +233,12 @@ class Reads:
 
     def _park(self, read: Read) -> None:
         """Send a read that is due, else keep it until something more is applied."""
-        applier, rulings = self._applier, self._applier.majority.rulings
+        applier, suspects = self._applier, self._applier.majority.suspects
         if read.mode is ReadMode.PASS:
             due = not applier.is_trying
         else:
             due = applier.running and read.point <= applier.point and read.at_least <= applier.applied
-            due = due and not rulings.is_due_for_trial(applier.applied + 1)
+            due = due and not suspects.is_due_for_trial(applier.applied + 1)
         # A write that waits for readers to finish must not be starved by more of them.
         writing = applier.current_index or (applier.holds and applier.backlog)
         if not due or (self._exclusive and writing and read.mode is not ReadMode.PASS):

@@ -120,7 +120,7 @@ class Recovery:
         applied, majority = self._applier.applied, self._majority
         told = applied >= majority.agreement.agreed
         resting = self._inquest.open
-        return self._state == "replaying" and told and not resting and majority.rulings.is_in_question(applied + 1)
+        return self._state == "replaying" and told and not resting and majority.suspects.is_in_question(applied + 1)
 
     @property
     def lag(self) -> int:

@@ -315,7 +315,7 @@ class StandIn:
                 running.result()
             if restorer.failure:
                 raise NotRestored(restorer.failure)
-            if applier.majority.rulings.awaits_ruling(stuck := applier.applied + 1):
+            if applier.majority.suspects.awaits_ruling(stuck := applier.applied + 1):
                 raise Misbehaviour(f"a second copy of the service ends, hangs or hangs up at command {stuck}")
             if applier.applied > furthest:
                 furthest, since = applier.applied, loop.time()

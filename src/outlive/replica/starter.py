@@ -59,7 +59,7 @@ class LastIndex(msgspec.Struct, frozen=True):
 
 
 class Interrupted(NamedTuple):
-    """The commands that were at a service when it failed. The rest is as in `Rulings.failed`."""
+    """The commands that were at a service when it failed. The rest is as in `Suspects.failed`."""
 
     first: Index
     last: Index
@@ -237,7 +237,7 @@ class Starter:
             self._service.reset_backoff()  # it gets further with each start
         if calls is not None and believed < calls.last:
             first = max(calls.first, believed + 1)
-            self._majority.rulings.failed(first, calls.cause, alone=calls.alone, tried=calls.tried)
+            self._majority.suspects.failed(first, calls.cause, alone=calls.alone, tried=calls.tried)
 
     def _is_wrong(self, last: Index, known: Index) -> bool:
         """Say whether a `contract` service, which has executed up to `last`, may hold what the majority does not.

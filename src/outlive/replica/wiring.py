@@ -13,11 +13,12 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Reads         a `contract` read with no answer     Failures, by way of Applier
     Applier       the moment for a snapshot            Checkpoints
     Agreement     answers that a majority gave         Majority, which tells AnswerDesk
-    Agreement     a wrong answer, or none agreed       Majority, which tells Recovery or Rulings
+    Agreement     a wrong answer, or none agreed       Majority, which tells Recovery or Suspects
     Agreement     a wrong answer, with no rebuild yet  WrongMark
     Agreement     a command that has failed at peers   Majority, which marks a `contract` copy that may hold it
-    Rulings       a command set aside                  Majority, which tells Recovery
-    Rulings       time to ask about a suspect again    Applier, which stands before it
+    Rulings       a report in the log                  Suspects, which may need no trial then
+    Rulings       a command set aside                  Majority, which tells Suspects and Recovery
+    Suspects      time to ask about a suspect again    Applier, which stands before it
     Rulings       snapshots that are not the same      Copy, which bans them
     Rulings       answers to be given anew             Majority, which tells Recovery, and Copy for Drill
     Rulings       answers that bind no more            Agreement
@@ -32,7 +33,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
 
 Nobody tells AnswerDesk that the service is gone. It sees that `Applier.stretch` has grown, and forgets its answers.
 
-Questions are set the same way. Rulings asks Reads whether the service `is_reading`, before it lets a suspect in.
+Questions are set the same way. Suspects asks Reads whether the service `is_reading`, before it lets a suspect in.
 The ordering asks Recovery whether the copy `keeps_up`, before it lets a newcomer vote.
 It asks Agreement for the `spare_voters`, and removes no other. Transfer asks it for the `gap_end`.
 Questions about real directories and processes are set by `ops/compose.py`: `Starter.can_be_emptied`, the driver's

@@ -109,8 +109,8 @@ class Sidecar:
             dropped_in_vain = any(map(rulings.of, rulings.retrials))
             self._machine.world.faults.is_chance_mended |= dropped_in_vain or halt.differing == IN_A_REPLAY
             rulings.tell(Resume(halt.index))
-        if rulings.undecided:
-            rulings.tell(SetAside(rulings.undecided, has_retrial=True))
+        if undecided := self.copy.majority.suspects.undecided:
+            rulings.tell(SetAside(undecided, has_retrial=True))
 
     def kill(self) -> None:
         """End the process as SIGKILL does, and its child with it."""
