@@ -37,6 +37,7 @@ HARMLESS = Call(b"POST", b"POST /orders HTTP/1.1\r\nHost: app\r\nContent-Length:
 NOTHING = {
     "dead_letters": 0,
     "undecided": 0,
+    "long_open": 0,
     "ends_later": False,
     "had_failed": False,
     "writes_refused": None,

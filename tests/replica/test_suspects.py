@@ -285,3 +285,13 @@ async def test_the_next_service_does_not_get_what_a_peer_has_reported_since_the_
         assert not copy.applier.executions
     finally:
         await copy.close()
+
+
+async def test_a_command_is_named_while_it_waits_for_a_decision(three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "TRIAL_SECONDS", 0.05)
+    monkeypatch.setattr(limits, "UNDECIDED_SECONDS", 60)
+    suspects = three.views[TWO].suspects
+    suspects.failed(1, "silent")
+    await until(lambda: suspects.long_open == 1)
+    three.views[ONE].suspects.failed(1, "silent")
+    await until(lambda: causes(three) == ["silent"] * 3 and not suspects.long_open)

@@ -159,6 +159,7 @@ class ByFiles:
             "refused": {},
             "dead_letters": 0,
             "undecided": 0,
+            "long_open": 0,
             "ends_later": False,
             "had_failed": False,
             "writes_refused": None,

@@ -65,6 +65,7 @@ class DeadLetters:
         self._applier = copy.applier
         self._recovery = copy.recovery
         self._rulings = copy.applier.majority.rulings
+        self._suspects = copy.applier.majority.suspects
         self._local = local
         self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -75,6 +76,7 @@ class DeadLetters:
         halt = next((each for each in letters if each.halts), None)
         return {
             "dead_letters": len(letters),
+            "long_open": self._suspects.long_open,
             "undecided": self._awaits_operator,
             "ends_later": self._rulings.fatal is not None,
             "had_failed": self._applier.majority.agreement.has_server_error(self._awaits_operator),
@@ -109,7 +111,10 @@ class DeadLetters:
                 respond(_NO_SUCH_LETTER, b"", False)
 
     def _what_became_of(self, index: Index) -> Outcome:
-        """Say that a letter is gone; and whether it was retried, for its client is sent here to learn that."""
+        """Say that there is no such letter; and whether it was retried, for its client is sent here to learn that."""
+        if 0 < index == self._suspects.long_open:
+            hint = f"it gets one if the replicas can't decide within {limits.UNDECIDED_SECONDS:g} s; ask again then"
+            return problem(404, "no_such_letter", f"Command {index} has no dead letter yet", hint)
         retry, agreement = self._applier.sessions.find(request_id_of(_key_for(index))), self._applier.majority.agreement
         if retry is None or retry.index > agreement.confirmed or agreement.was_not_executed(retry.index):
             return _NO_SUCH_LETTER
@@ -141,7 +146,7 @@ class DeadLetters:
         """The command that only an operator can decide about, answered or not; 0 if there is none."""
         if self._rulings.fatal is not None:
             return self._rulings.fatal.index
-        index = self._applier.majority.suspects.undecided
+        index = self._suspects.undecided
         return index if index > self._applier.majority.agreement.agreed else 0
 
     def _letters(self) -> list[Letter]:

@@ -21,6 +21,7 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
+from outlive import limits
 from outlive.ops.output import readable
 from outlive.ops.rundir import RunInfo
 
@@ -96,6 +97,10 @@ LEFT_OUT = (
 )
 ONE_READER = "%s answers all reads meanwhile; to see what another copy holds, ask its app port (`outlive ps`)"
 UNDECIDED_HINT = "a copy that is away or behind may settle it; else see `outlive deadletter list`"
+LONG_OPEN = (
+    "writes wait until the replicas have decided about command %d - if they can't within %g s,"
+    " `outlive deadletter list` has it"
+)
 RESTARTS = "restarts of the service (%s), after a fault or for a peer's snapshot: `outlive logs` says which"
 NO_DRILL = "no replica has finished a restore drill since its last start: one begins after two new snapshots"
 NOBODY_RESTORED = (
@@ -275,6 +280,8 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     """What an operator has to look at, though it may be as it should."""
     lacks = dict.fromkeys(filter(None, (row.get("may_lack") for row in rows)))
     lines = [_may_lack(why, rows) for why in lacks]
+    if (waiting := _long_open(rows)) and not any(row.get("undecided") for row in rows):
+        lines.append(LONG_OPEN % (waiting, limits.UNDECIDED_SECONDS))
     if differed := "; ".join(f"{row['name']} differs {row['differed']}" for row in rows if row.get("differed")):
         lines.append(f"the copies had parted when this run began: {differed} - {PARTED_HINT}")
     if left_out := {row["name"]: row["first_left_out"] for row in rows if row.get("first_left_out")}:
@@ -304,6 +311,12 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     if files := ", ".join(dict.fromkeys(file for row in rows for file in row.get("not_replicated", ()))):
         lines.append(f"the service writes files that are not replicated, and are lost with their machine: {files}")
     return lines
+
+
+def _long_open(rows: Sequence[Row]) -> int:
+    """Return the command that a replica waits for, if none has got past it. One that is cut off holds nobody up."""
+    index: int = max((row.get("long_open", 0) for row in rows), default=0)
+    return index if all((row.get("confirmed") or 0) < index for row in rows) else 0
 
 
 def _may_lack(why: str, rows: Sequence[Row]) -> str:

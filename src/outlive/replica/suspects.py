@@ -148,6 +148,12 @@ class Suspects:
         """Whether a command is in question, and has not been left to an operator."""
         return bool(self._suspects or self._mine or self._cannot_report) and not self.undecided
 
+    @property
+    def long_open(self) -> Index:
+        """The command that has held writes up for some seconds, and is not `undecided` yet; 0 if there is none."""
+        is_long = self._loop.time() - self._next.began_at > limits.TRIAL_SECONDS
+        return self._next.at if is_long and self._next.at > self._agreement.agreed and not self.undecided else 0
+
     def _is_my_turn(self, index: Index) -> bool:
         """Suspects are tried by the leader, and if nothing comes of that, by one after the other."""
         status = self._ordering.status()
