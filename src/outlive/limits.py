@@ -229,7 +229,7 @@ SERVICE_IDLE_SECONDS_MAX = 1.0
 call sent into a closing connection could not be told from a lost one."""
 
 CALL_SECONDS = 5.0
-"""Default time for one ordered call: past it at a majority of the copies, the command is set aside."""
+"""Default time for one ordered call. If most copies go past it and none has answered, the command is set aside."""
 
 ANSWERED_CALL_FACTOR = 10
 """A call gets so many times as long once another copy has answered its command: it is known to finish then."""

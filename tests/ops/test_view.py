@@ -96,7 +96,7 @@ def test_letters_have_causes() -> None:
 def test_a_command_that_holds_writes_up_is_named_before_it_is_left_to_an_operator() -> None:
     waiting = READY | {"long_open": 7, "confirmed": 6}
     (line,) = view.doubts([waiting, waiting, DOWN])
-    assert line.startswith("writes wait until the replicas have decided about command 7 ")
+    assert line.startswith("writes wait for command 7, ")
     assert view.doubts([waiting, READY | {"confirmed": 7}]) == [], "the others have gone on"
     assert view.doubts([waiting, READY | {"undecided": 7, "confirmed": 6}]) == []
 

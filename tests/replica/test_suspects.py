@@ -287,11 +287,19 @@ async def test_the_next_service_does_not_get_what_a_peer_has_reported_since_the_
         await copy.close()
 
 
-async def test_a_command_is_named_while_it_waits_for_a_decision(three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_command_is_named_while_writes_wait_for_it(three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One copy has answered it, one tries it again, and one is still at it."""
     monkeypatch.setattr(limits, "TRIAL_SECONDS", 0.05)
-    monkeypatch.setattr(limits, "UNDECIDED_SECONDS", 60)
-    suspects = three.views[TWO].suspects
-    suspects.failed(1, "silent")
-    await until(lambda: suspects.long_open == 1)
-    three.views[ONE].suspects.failed(1, "silent")
-    await until(lambda: causes(three) == ["silent"] * 3 and not suspects.long_open)
+    three.answer(ONE, 1)
+    three.views[TWO].suspects.failed(1, "ended")
+    await until(lambda: three.views[TWO].suspects.let_in(1))
+    await until(lambda: all(view.suspects.long_open == 1 for view in three.views.values()))
+    three.answer(TWO, 1)
+    for index in (2, 3):
+        three.answer(ONE, index)
+        three.answer(TWO, index)
+    await until(lambda: all(view.agreement.agreed == 3 for view in three.views.values()))
+    await until(lambda: not any(view.suspects.long_open for view in three.views.values()))
+    for _ in range(20):
+        await asyncio.sleep(limits.TRIAL_SECONDS / 10)
+        assert not three.views[ONE].suspects.long_open, "there is no command 4"

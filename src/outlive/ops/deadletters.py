@@ -76,7 +76,7 @@ class DeadLetters:
         halt = next((each for each in letters if each.halts), None)
         return {
             "dead_letters": len(letters),
-            "long_open": self._suspects.long_open,
+            "long_open": self._long_open,
             "undecided": self._awaits_operator,
             "ends_later": self._rulings.fatal is not None,
             "had_failed": self._applier.majority.agreement.has_server_error(self._awaits_operator),
@@ -112,8 +112,8 @@ class DeadLetters:
 
     def _what_became_of(self, index: Index) -> Outcome:
         """Say that there is no such letter; and whether it was retried, for its client is sent here to learn that."""
-        if 0 < index == self._suspects.long_open:
-            hint = f"it gets one if the replicas can't decide within {limits.UNDECIDED_SECONDS:g} s; ask again then"
+        if 0 < index == self._long_open:
+            hint = "writes wait for it, and it gets one if the replicas can't settle it; ask again later"
             return problem(404, "no_such_letter", f"Command {index} has no dead letter yet", hint)
         retry, agreement = self._applier.sessions.find(request_id_of(_key_for(index))), self._applier.majority.agreement
         if retry is None or retry.index > agreement.confirmed or agreement.was_not_executed(retry.index):
@@ -148,6 +148,12 @@ class DeadLetters:
             return self._rulings.fatal.index
         index = self._suspects.undecided
         return index if index > self._applier.majority.agreement.agreed else 0
+
+    @property
+    def _long_open(self) -> Index:
+        """The command that writes have been waiting for, unless they wait for an operator; 0 if there is none."""
+        index = self._suspects.long_open
+        return index if index > self._applier.majority.agreement.agreed and not self._awaits_operator else 0
 
     def _letters(self) -> list[Letter]:
         """Return all, the oldest first; an undecided command as if an operator had set it aside."""

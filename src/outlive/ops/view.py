@@ -21,7 +21,6 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from outlive import limits
 from outlive.ops.output import readable
 from outlive.ops.rundir import RunInfo
 
@@ -98,8 +97,8 @@ LEFT_OUT = (
 ONE_READER = "%s answers all reads meanwhile; to see what another copy holds, ask its app port (`outlive ps`)"
 UNDECIDED_HINT = "a copy that is away or behind may settle it; else see `outlive deadletter list`"
 LONG_OPEN = (
-    "writes wait until the replicas have decided about command %d - if they can't within %g s,"
-    " `outlive deadletter list` has it"
+    "writes wait for command %d, since no majority has given one answer to it yet - if the replicas can't settle that,"
+    " `outlive deadletter list` will have it"
 )
 RESTARTS = "restarts of the service (%s), after a fault or for a peer's snapshot: `outlive logs` says which"
 NO_DRILL = "no replica has finished a restore drill since its last start: one begins after two new snapshots"
@@ -281,7 +280,7 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     lacks = dict.fromkeys(filter(None, (row.get("may_lack") for row in rows)))
     lines = [_may_lack(why, rows) for why in lacks]
     if (waiting := _long_open(rows)) and not any(row.get("undecided") for row in rows):
-        lines.append(LONG_OPEN % (waiting, limits.UNDECIDED_SECONDS))
+        lines.append(LONG_OPEN % waiting)
     if differed := "; ".join(f"{row['name']} differs {row['differed']}" for row in rows if row.get("differed")):
         lines.append(f"the copies had parted when this run began: {differed} - {PARTED_HINT}")
     if left_out := {row["name"]: row["first_left_out"] for row in rows if row.get("first_left_out")}:

@@ -274,7 +274,7 @@ class Applier:
         `until`            the inquest has the service rest       the inquest goes on
         `_quiet`           a checkpoint is due                    `resume`
         `_troubled`        a call has failed                      `settle`, or a rebuild
-        `suspects.let_in`   the command is in question             its turn here, or a ruling
+        `suspects.let_in`  the command is in question             its turn here, or a ruling
         `_may_follow`      other commands are at the service      they are answered, or a pipeline takes it
         """
         while self.running and not (self._troubled or self._quiet) and len(self._sent) < self._depth:

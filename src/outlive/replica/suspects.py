@@ -19,6 +19,8 @@ What moves a command at one copy:
     answered     answers are split (`Agreement.on_split`)  reported         `_mine`
     anything     a peer has reported it, and this copy     reported         `_mine`
                  gives up at an earlier one (`join_reports`)
+    answered     the ignored fields have changed since,    not reportable   `_cannot_report`
+                 and it gets another answer now
     reported     enough reports are ordered (`rulings`)    set aside        `Rulings`
     anything     it is agreed (`_sweep`)                   done with
 
@@ -72,6 +74,8 @@ class Suspects:
         """Whether reads are at the service. A command would wait behind a slow one, and be blamed for it."""
         self.undecided: Index = 0
         """A command that only an operator can decide about; 0 if there is none."""
+        self.long_open: Index = 0
+        """A command that has held writes up for some seconds, in question here or not; 0 if there is none."""
         self._me = me
         self._ordering = ordering
         self._agreement = agreement
@@ -97,7 +101,9 @@ class Suspects:
         self._held = _Since(0, 0.0)
         """The command this copy stands before."""
         self._next = _Since(0, 0.0)
-        """The first command that is not agreed."""
+        """The first command that is not agreed, and since when nothing here could have moved it."""
+        self._open = _Since(0, 0.0)
+        """The same, and since when writes have waited for it."""
         rulings.on_report = self._on_report
         self._sweep()
 
@@ -147,12 +153,6 @@ class Suspects:
     def is_deciding(self) -> bool:
         """Whether a command is in question, and has not been left to an operator."""
         return bool(self._suspects or self._mine or self._cannot_report) and not self.undecided
-
-    @property
-    def long_open(self) -> Index:
-        """The command that has held writes up for some seconds, and is not `undecided` yet; 0 if there is none."""
-        is_long = self._loop.time() - self._next.began_at > limits.TRIAL_SECONDS
-        return self._next.at if is_long and self._next.at > self._agreement.agreed and not self.undecided else 0
 
     def _is_my_turn(self, index: Index) -> bool:
         """Suspects are tried by the leader, and if nothing comes of that, by one after the other."""
@@ -284,10 +284,18 @@ class Suspects:
             self._save()
         elif self._saved is self._mine and now - self._told_at > limits.REPROPOSE_SECONDS:
             self._tell_reports()
+        self._look_for_long_open(agreed + 1, now)
         self._look_for_undecided(agreed + 1, now)
         self._rulings.log_halt()
         if in_question:
             self.on_news()
+
+    def _look_for_long_open(self, index: Index, now: float) -> None:
+        """Tell of the first command that is not agreed, if it is ordered and its answer can't leave."""
+        holds_up = self._agreement.may_leave < index <= self._ordering.last_index
+        if self._open.at != index or not holds_up:
+            self._open = _Since(index if holds_up else 0, now)
+        self.long_open = index if now - self._open.began_at > limits.TRIAL_SECONDS else 0
 
     def _look_for_undecided(self, index: Index, now: float) -> None:
         """Tell of the first command that is not agreed, if it is in question and nothing comes of that for long."""
