@@ -70,8 +70,9 @@ _RIGHT = frozenset({"applied", "confirmed", "lag", "starts", "reached slot", "in
 _LONG = frozenset({"request", "cause", "host"})
 """Columns that are wrapped where there is no room for all, so that the others stay whole."""
 DEPLOY_HINT = (
-    "if those are the changes that you meant, nothing is to be done; if a deploy has lost something, go back before"
-    " more is written: docs/operations.md, A deploy; this stays until a restart from this version's own snapshot"
+    "if those are the changes that you meant, nothing is to be done; if a deploy has lost something, mend it and run"
+    " with --keep-log --trust log soon, or go back and lose the writes since: docs/new-version.md; this stays until a"
+    " restart from this version's own snapshot"
 )
 UNCLEAR_DRILLS = "the last drills at %s could not tell whether %s has parted: %s - compare their data yourself"
 MIGRATED_HINT = "nothing is to be done if this version migrates it as follows"
