@@ -382,4 +382,9 @@ _CHANGED = problem(
     "More copies have failed at this request meanwhile, and writes are refused",
     "look at `outlive deadletter list` again",
 )
-_UNKNOWN = problem(504, "change_unknown", "It was not ordered in time, and may yet be", "look at GET /deadletters")
+_UNKNOWN = problem(
+    504,
+    "change_unknown",
+    "It was not ordered in time, and may yet be",
+    "that takes a majority of replicas that are up and have room on their disks; then look at GET /deadletters",
+)
