@@ -49,6 +49,7 @@ def test_the_sender_is_told_why_and_never_to_send_it_again(cause: Cause, why: st
         ("Set-Cookie, body", "random session ids"),
         ("body", "clocks, random numbers or ids"),
         ("a header field (among ETag)", "changed code, or else a clock"),
+        ("a header field (among ETag) and the body", "changed code, or else a clock"),
         ("status", "a fault"),
         ("status 200, not 401", "state that a snapshot"),
     ],
@@ -63,7 +64,7 @@ def test_writes_are_refused_by_naming_the_request_whose_answers_differ(differing
     assert likely in told["hint"]
     assert "outlive deadletter drop 7" in told["hint"]
     assert "if a new version began this, go back to the old one" in told["hint"]
-    assert ("ignore the field" in told["hint"]) != differing.startswith(("body", "status"))
+    assert ("ignore the field" in told["hint"]) != ("body" in differing or "status" in differing), "that cures neither"
 
 
 @pytest.mark.parametrize("why", [AFTER_A_RESTORE, AFTER_AN_OMISSION])

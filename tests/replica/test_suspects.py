@@ -303,3 +303,26 @@ async def test_a_command_is_named_while_writes_wait_for_it(three: Three, monkeyp
     for _ in range(20):
         await asyncio.sleep(limits.TRIAL_SECONDS / 10)
         assert not three.views[ONE].suspects.long_open, "there is no command 4"
+
+
+@pytest.mark.parametrize("ruling_comes", [True, False])
+async def test_a_copy_waits_a_while_for_the_ruling_that_its_peers_have_gone_by(
+    three: Three, monkeypatch: pytest.MonkeyPatch, ruling_comes: bool
+) -> None:
+    """Their answers may come before the log does. Until then the command would be executed, and end the service."""
+    view, ordering = three.views[THREE], three.orderings[THREE]
+    ordering.heard = len(three.log)
+    for me in (ONE, TWO):
+        three.views[me].suspects.failed(1, "silent")
+    await until(lambda: view.agreement.agreed >= 1)
+    assert view.rulings.of(1) is None
+    assert not view.suspects.let_in(1)
+    if ruling_comes:
+        ordering.heard = len(three.log)
+        view.ahead.look()
+        assert view.rulings.of(1) is not None
+    else:
+        asked: list[bool] = []
+        view.suspects.on_news = lambda: asked.append(view.suspects.let_in(1))
+        monkeypatch.setattr(limits, "PEER_AWAY_SECONDS", 0.05)
+        await until(lambda: any(asked))

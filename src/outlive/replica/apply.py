@@ -274,7 +274,7 @@ class Applier:
         `until`            the inquest has the service rest       the inquest goes on
         `_quiet`           a checkpoint is due                    `resume`
         `_troubled`        a call has failed                      `settle`, or a rebuild
-        `suspects.let_in`  the command is in question             its turn here, or a ruling
+        `suspects.let_in`  it is in question, or a ruling is due  its turn here, or a ruling
         `_may_follow`      other commands are at the service      they are answered, or a pipeline takes it
         """
         while self.running and not (self._troubled or self._quiet) and len(self._sent) < self._depth:
@@ -287,7 +287,7 @@ class Applier:
             if self.holds or (self._sent and not self._may_follow(turn, verdict)):
                 return
             if verdict.is_compared and turn.command and not self.majority.suspects.let_in(turn.index):
-                return  # only a command in question is held; asked last, since a suspect is on trial once it is let in
+                return  # asked last, since a suspect is on trial once it is let in
             self._take(self._todo.popleft(), verdict)
 
     def settle(self, outcome: Outcome) -> None:

@@ -1,7 +1,7 @@
 """The desk takes calls from the front door, has them ordered, and answers them when they were applied here and a
 majority of the copies answered alike.
 
-A call that changes state becomes a `Command` and waits, by request id, until the delivery loop has applied it,
+A call that changes state becomes a `Command` and waits, by request id, until its answer here is agreed,
 whichever replica proposed it and however often. It is proposed again under the same id when the order has moved on
 without it, and when another leadership begins: the session table makes that harmless. What a client hears when its
 deadline comes (promise P6 in README.md): 503 `not_proposed` if the command never left this replica, else 504
@@ -139,7 +139,7 @@ class Readiness(Protocol):
 
 
 class Waiter:
-    """A command of one of our clients, until it was applied or its deadline came."""
+    """A command of one of our clients, until its answer may leave or its deadline comes."""
 
     __slots__ = (
         "applied_at",

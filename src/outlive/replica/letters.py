@@ -120,7 +120,7 @@ def _way_out(halt: Letter) -> str:
     elif halt.differing.startswith(("the body", "a header field")):  # the same, and all copies may do so alike
         likely = "changed code, or else a clock, random numbers or ids"
     causes = f"the likely cause is {likely}; " if halt.head else ""  # why tells it
-    is_no_field = halt.differing.startswith("status") or halt.differing in ("body", "the body")
+    is_no_field = halt.differing.startswith("status") or "body" in halt.differing.replace(",", "").split()
     cure = "mend it" if is_no_field else "mend it or ignore the field"
     return (
         f"{causes}if a new version began this, go back to the old one, else {cure}; writes are refused until you then"

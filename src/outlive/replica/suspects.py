@@ -17,7 +17,7 @@ What moves a command at one copy:
     on trial     the service fails again                   reported         `_mine`
     a suspect    it needs no trial (`_needs_no_trial`)     reported         `_mine`
     answered     answers are split (`Agreement.on_split`)  reported         `_mine`
-    anything     a peer has reported it, and this copy     reported         `_mine`
+    unanswered   a peer has reported it, and this copy     reported         `_mine`
                  gives up at an earlier one (`join_reports`)
     answered     the ignored fields have changed since,    not reportable   `_cannot_report`
                  and it gets another answer now
@@ -100,6 +100,8 @@ class Suspects:
         It stays set after a trial that went well. That makes no false report, since `report` goes by the ledger."""
         self._held = _Since(0, 0.0)
         """The command this copy stands before."""
+        self._unruled = _Since(0, 0.0)
+        """The last one for whose ruling it has waited."""
         self._next = _Since(0, 0.0)
         """The first command that is not agreed, and since when nothing here could have moved it."""
         self._open = _Since(0, 0.0)
@@ -120,7 +122,9 @@ class Suspects:
 
     def let_in(self, index: Index) -> bool:
         """Let this copy answer a command, or have it wait until `on_news`. A suspect that is let in is on trial."""
-        if not self.is_in_question(index) or index <= self._agreement.agreed:
+        if index <= self._agreement.agreed:
+            return not self._agreement.was_not_executed(index) or self._has_waited_for_log(index)
+        if not self.is_in_question(index):
             return True
         if self._held.at != index:
             self._held = _Since(index, self._loop.time())
@@ -134,6 +138,15 @@ class Suspects:
             self._trying = index
             return True
         return False
+
+    def _has_waited_for_log(self, index: Index) -> bool:
+        """Peers have told that the command is set aside, and the log here has yet to say so. It may end the service.
+
+        The wait has an end, since a rescued replica's log may have lost the ruling (`Majority._replace_lost_ruling`).
+        """
+        if self._unruled.at != index:
+            self._unruled = _Since(index, self._loop.time())
+        return self._loop.time() - self._unruled.began_at > limits.PEER_AWAY_SECONDS
 
     def is_due_for_trial(self, index: Index) -> bool:
         """Say whether it is this copy's turn to try a suspect. Its service gets no reads meanwhile."""
@@ -287,7 +300,7 @@ class Suspects:
         self._look_for_long_open(agreed + 1, now)
         self._look_for_undecided(agreed + 1, now)
         self._rulings.log_halt()
-        if in_question:
+        if in_question or self._unruled.at > self._agreement.executed:
             self.on_news()
 
     def _look_for_long_open(self, index: Index, now: float) -> None:
