@@ -22,6 +22,11 @@ def deadletter(cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess
     return subprocess.run(command, capture_output=True, text=True, timeout=90)
 
 
+def status(cluster: Cluster) -> str:
+    command = [sys.executable, "-m", "outlive", "status", "--data-dir", str(cluster.data_dir)]
+    return subprocess.run(command, capture_output=True, text=True, timeout=30).stdout
+
+
 def letters(cluster: Cluster) -> list[dict[str, Any]]:
     listed = deadletter(cluster, "list", "-o", "json")
     assert listed.returncode == 0, listed.stderr
@@ -81,9 +86,7 @@ def test_writes_are_refused_until_an_operator_has_seen_why(clusters: Clusters) -
         assert client.ask("POST", "/orders?what=milk").code == "not_deterministic"
         assert client.ask("GET", "/orders").body == b'["tea"]', "reads go on"
 
-    status = [sys.executable, "-m", "outlive", "status", "--data-dir", str(cluster.data_dir)]
-    told = subprocess.run(status, capture_output=True, text=True, timeout=30).stdout
-    assert "writes are refused: The copies of the service differ after POST /tickets: body\n" in told
+    assert "writes are refused: The copies of the service differ after POST /tickets: body\n" in status(cluster)
     (letter,) = letters(cluster)
     assert (letter["request"], letter["cause"], letter["differing"]) == ("POST /tickets", "differs", "body")
     retried = deadletter(cluster, "retry", str(letter["index"]))
@@ -95,6 +98,25 @@ def test_writes_are_refused_until_an_operator_has_seen_why(clusters: Clusters) -
     cluster.settled()
     order(cluster, "milk")
     eventually(lambda: orders(cluster) == [["tea", "milk"]] * 3, 30, "all copies are equal")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(240)
+def test_the_status_does_not_repeat_the_last_words_of_a_paused_replica(clusters: Clusters) -> None:
+    cluster = clusters.start(UVICORN, *OPTIONS, project=PROJECT)
+    with Client(cluster.urls()[0], seconds_max=60) as client:
+        assert client.ask("POST", "/tickets").code == "not_deterministic"
+    with Client(cluster.admin_url) as admin:
+        eventually(lambda: admin.ask("GET", "/status").body.count(b"after POST /tickets") == 3, 30, "all tell of it")
+    cluster.wait_ready()
+    (letter,) = letters(cluster)
+    cluster.command("r3", "pause")
+
+    assert deadletter(cluster, "drop", str(letter["index"])).returncode == 0
+
+    eventually(lambda: "writes are refused" not in status(cluster), 20, "the halt is over")
+    assert "paused" in status(cluster)
+    assert "dead letters" not in status(cluster)
 
 
 @pytest.mark.slow

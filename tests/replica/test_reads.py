@@ -184,7 +184,7 @@ async def test_a_passed_call_bears_no_place_in_the_order(copy: Copy, service: Ti
 
 async def test_no_passed_call_disturbs_the_trial_of_a_command(copy: Copy, service: TinyService) -> None:
     """A service that does one thing at a time would be too slow again, for a client that polls."""
-    copy.majority.suspects.failed(1, "silent", alone=False)
+    copy.majority.suspects.failed(1, "silent", undisturbed=False)
     copy.take(ReadMode.PASS)
     copy.reads.sweep(ready=False)
     assert (await copy.replied()) == Reply(SERVICE_DOWN, 0)
@@ -196,7 +196,7 @@ async def test_no_read_disturbs_it_either(copy: Copy, service: TinyService, monk
     service.answer = (held := Held()).keep
     copy.take(ReadMode.STALE)
     await held.gets(b"")
-    copy.majority.suspects.failed(1, "silent", alone=False)
+    copy.majority.suspects.failed(1, "silent", undisturbed=False)
     copy.ordering.deliver(batch_of(command(1)))
     copy.take(ReadMode.STALE)
     copy.reads.sweep(ready=False)
@@ -206,7 +206,7 @@ async def test_no_read_disturbs_it_either(copy: Copy, service: TinyService, monk
 
 
 async def test_a_passed_call_goes_on_when_the_trial_is_over(copy: Copy) -> None:
-    copy.majority.suspects.failed(1, "silent", alone=False)
+    copy.majority.suspects.failed(1, "silent", undisturbed=False)
     copy.take(ReadMode.PASS)
     copy.majority.suspects._suspects.clear()
     copy.reads.sweep(ready=True)

@@ -64,7 +64,7 @@ async def test_a_command_that_was_there_when_somebody_killed_the_services_is_exe
 
 async def test_a_command_that_waited_for_reads_is_tried_alone_before_it_is_blamed(three: Three) -> None:
     for view in three.views.values():
-        view.suspects.failed(1, "silent", alone=False)
+        view.suspects.failed(1, "silent", undisturbed=False)
     for _ in range(10):
         await asyncio.sleep(0.005)
         assert causes(three) == [None] * 3

@@ -47,6 +47,11 @@ from outlive.strict_toml import dump
 
 FAILURES_NAMED = 3
 """After so many in a row, the status names a sidecar."""
+SOON_OUTDATED = {
+    *("progress", "why_rebuilt", "undecided", "long_open"),
+    *("writes_refused", "answers_all_reads", "dead_letters", "blocking_letter"),
+}
+"""What a paused replica last said of these is dropped. Its work stands still, and the others go on without it."""
 NOT_TAKEN = "the replicas go on with the files they have; see `outlive exec`, or add --fresh to begin with yours"
 STOP_LOSES_STATE = (
     "not stopping: the copies may hold state that no snapshot has, and a stop would lose it; read"
@@ -317,6 +322,7 @@ class Supervisor:
             row |= {"state": child.state, "role": None, "app_pid": None, "lost_directory": child.lost_directory}
             row["refused_to_start"] = child.state == "stopped" and child.exit_code in FINAL_CODES
         elif child.paused:
+            row = {key: value for key, value in row.items() if key not in SOON_OUTDATED}
             row |= {"state": "paused", "role": None}  # others may lead by now
         return row
 

@@ -16,7 +16,8 @@ error all but the status. A success that is `broken_off` has the service's statu
     404         0194     a1b2      0000 0000   0000...
     500         01f4     0000      0000 0000   0000...
 
-So a difference in a redirect's cookie is missed once in 65,536 times. One that recurs shows at the next request.
+A redirect has only two bytes for its other fields, so a difference in its cookie is missed once in 65,536 times. One
+that recurs shows at the next request.
 
 Zeros stand for a part that is left out, so `_nonzero` keeps them out of the short hashes. A client could otherwise
 search for a key and a field with such hashes, and the answer to its write would never count as a vote.

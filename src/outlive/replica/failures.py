@@ -78,7 +78,7 @@ class Failures:
     def suspect_last_call(self) -> None:
         """Suspect the command that was at the service when the last sidecar died, if that is known."""
         if (call := self._majority.last_call.call).index:
-            self._look_into(Interrupted(call.index, call.index, "ended", alone=True, tried=call.on_trial))
+            self._look_into(Interrupted(call.index, call.index, "ended", undisturbed=True, tried=call.on_trial))
 
     def begin(self, began_at: float) -> None:
         """A new service, started at that time, is about to get its first command."""
@@ -120,6 +120,7 @@ class Failures:
                                                                        else 502, which differs
         UNANSWERED, BROKEN or MALFORMED   answered, see `_outcome_of`  the same, and compared with the agreed one
 
+        No command gets ENDLESS: a stream of events in answer to one is SILENT.
         A SILENT call makes no suspect if the service had missed its signs of life before.
         The call may also be a read that a `contract` service leaves unanswered. Then no command is at the service.
         An agreed 503 that gets no answer twice in a row is left out: see `_agreed_got_no_answer`.
@@ -184,7 +185,10 @@ class Failures:
             self.on_single_use()
 
     def _needs_second_try(self) -> bool:
-        """Say whether a 502 for a call that was cut off could stand. One that differs has the copy rebuilt anyway."""
+        """Say whether a call that was cut off has to be tried again, since a 502 for it might be agreed.
+
+        If no 5xx can be agreed any more, the 502 is recorded. It differs, so the copy is rebuilt anyway.
+        """
         agreement, index = self._majority.agreement, self._applier.current_index
         return index > agreement.agreed or agreement.has_server_error(index)
 
@@ -217,7 +221,7 @@ class Failures:
         others = reading or had_other_work or self._applier.in_flight > 1
         why = self._name_if_agreed(why, READS_HINT if reading else HANG_HINT)
         self._distrust_index()
-        self._suspect("silent", alone=not others)
+        self._suspect("silent", undisturbed=not others)
         if not self._majority.agreement.scanning:  # see `service_ended`
             self.on_service_failed()
         return why
@@ -249,7 +253,7 @@ class Failures:
         if agreement.in_contract_state and may_differ and self._starter.can_be_emptied():
             self._majority.wrong.set(index)
 
-    def _suspect(self, cause: Cause, *, alone: bool = True) -> None:
+    def _suspect(self, cause: Cause, *, undisturbed: bool = True) -> None:
         """Have what was at the service looked into. An answer that is still on its way comes too late.
 
         If reads, passed calls or later commands were there too, a service may have been busy with those: then its
@@ -263,18 +267,18 @@ class Failures:
             # Any of them may be to blame. Sent together again, each innocent one could cost another rebuild.
             self._applier.alone_until = max(self._applier.alone_until, last)
         if first <= self._majority.agreement.agreed:
-            self._agreed_got_no_answer(first, last, alone=alone)
+            self._agreed_got_no_answer(first, last, undisturbed=undisturbed)
         elif self._majority.loading.has_served:  # else its snapshot or its start may make it end at any request
             self._reset_penalties()
-        self._look_into(Interrupted(first, last, cause, alone))
+        self._look_into(Interrupted(first, last, cause, undisturbed))
 
     def _look_into(self, calls: Interrupted) -> None:
         if self._majority.agreement.in_contract_state:
             self._starter.interrupted = calls  # it may have stored them, and will say so
         else:
-            self._majority.suspects.failed(calls.first, calls.cause, alone=calls.alone, tried=calls.tried)
+            self._majority.suspects.failed(calls.first, calls.cause, undisturbed=calls.undisturbed, tried=calls.tried)
 
-    def _agreed_got_no_answer(self, first: Index, last: Index, *, alone: bool) -> None:
+    def _agreed_got_no_answer(self, first: Index, last: Index, *, undisturbed: bool) -> None:
         """No ruling sets aside what is agreed. But one that got 503 is left out, once it is seen to be the cause.
 
         For that it has to be alone at the service, which the next replay sees to.
@@ -282,7 +286,7 @@ class Failures:
         agreement = self._majority.agreement
         if agreement.scanning:
             self._reset_penalties()
-        elif first == last and agreement.said_503(first) and alone:
+        elif first == last and agreement.said_503(first) and undisturbed:
             agreement.omissions.note_no_answer(first, 503)
             self._reset_penalties()
 

@@ -64,7 +64,7 @@ class Interrupted(NamedTuple):
     first: Index
     last: Index
     cause: Cause
-    alone: bool
+    undisturbed: bool
     tried: bool = False
 
 
@@ -237,7 +237,7 @@ class Starter:
             self._service.reset_backoff()  # it gets further with each start
         if calls is not None and believed < calls.last:
             first = max(calls.first, believed + 1)
-            self._majority.suspects.failed(first, calls.cause, alone=calls.alone, tried=calls.tried)
+            self._majority.suspects.failed(first, calls.cause, undisturbed=calls.undisturbed, tried=calls.tried)
 
     def _is_wrong(self, last: Index, known: Index) -> bool:
         """Say whether a `contract` service, which has executed up to `last`, may hold what the majority does not.

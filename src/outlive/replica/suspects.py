@@ -179,17 +179,17 @@ class Suspects:
 
     # --- what happened here ------------------------------------------------------------------------------------------
 
-    def failed(self, first: Index, cause: Cause, *, alone: bool = True, tried: bool = False) -> None:
+    def failed(self, first: Index, cause: Cause, *, undisturbed: bool = True, tried: bool = False) -> None:
         """Learn that the service or its connection ended, or it hung, with this command as the first on its way.
 
-        `alone` says that it had nothing else to do, and `tried` that this was its trial under the last sidecar.
+        `undisturbed` says that it had nothing else to do, and `tried` that this was its trial under the last sidecar.
         """
         tried = tried or first == self._trying
         self._trying = 0
         if first > self._agreement.agreed:
             # With a pipeline, a later one may be the cause. Then this one gets through alone, and the next is first.
             self._suspects[first] = cause
-        if first in self._suspects and (tried or self._needs_no_trial(first, hung=alone and cause == "silent")):
+        if first in self._suspects and (tried or self._needs_no_trial(first, hung=undisturbed and cause == "silent")):
             self.report(first, cause)
 
     def end_trial(self) -> None:
@@ -203,7 +203,7 @@ class Suspects:
             self.report(index, self._suspects[index])
 
     def _needs_no_trial(self, index: Index, *, hung: bool = False) -> bool:
-        """Say whether a suspect is reported untried: it `hung` the service alone, or a peer has reported it.
+        """Say whether a suspect is reported untried: it `hung` an undisturbed service, or a peer has reported it.
 
         Never if a peer has answered it. Then it can be executed, and this copy's answer may make the majority.
         """
