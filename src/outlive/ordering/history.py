@@ -25,15 +25,12 @@ class History:
         """`_ends[slot - base.slot]` is the index of the last command up to and in `slot`."""
         for size in store.counts(base.slot + 1, chosen):
             self._ends.append(self._ends[-1] + size)
+        self.last = chosen
+        """The end of the chosen prefix."""
         self._cache: dict[Slot, Batch] = {}
         """The newest batches, without a gap, from `_cache_first` on."""
         self._cache_first = chosen + 1
         self._cache_bytes = 0
-
-    @property
-    def last(self) -> Slot:
-        """The end of the chosen prefix."""
-        return self.base.slot + len(self._ends) - 1
 
     @property
     def last_index(self) -> Index:
@@ -48,6 +45,7 @@ class History:
         """Take the value of the next slot; the store has everything up to `stored`."""
         assert slot == self.last + 1, (slot, self.last)
         self._ends.append(self._ends[-1] + batch.size)
+        self.last = slot
         self._cache[slot] = batch
         self._cache_bytes += len(batch.payload)
         # What the store does not hold yet must stay: it can be read nowhere else.
@@ -83,7 +81,7 @@ class History:
     def restart(self, base: Base) -> None:
         """Begin after `base`, which lies beyond everything known so far."""
         assert base.slot > self.last, (base, self.last)
-        self.base = base
+        self.base, self.last = base, base.slot
         self._ends = array("Q", [base.index])
         self._cache.clear()
         self._cache_bytes = 0

@@ -107,4 +107,7 @@ class Persister:
 
 def weight(persist: Persist) -> int:
     """Return about how many bytes a Persist writes."""
-    return sum(len(vote.batch.payload) for _, vote in persist.votes) + 64
+    total = 64
+    for _, vote in persist.votes:  # as a rule there is one, and a generator would cost more than all the rest
+        total += len(vote.batch.payload)
+    return total

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import enum
 import errno
+import functools
 import os
 import re
 import socket
@@ -76,11 +77,12 @@ Answer = Outcome | CallFailed
 P = TypeVar("P", bound=asyncio.Protocol)
 
 
-def _may_send_more(outcome: Outcome) -> bool:
+@functools.lru_cache(maxsize=64)  # most services answer with one of a few heads
+def _may_send_more(status: int, head: bytes) -> bool:
     """Say whether this server is known to send bytes after such an answer, which would be taken for the next one."""
-    if b" python/" in outcome.head.lower() and _LOOSE_FRAMING.search(outcome.head):  # the pattern alone is slow
+    if b" python/" in head.lower() and _LOOSE_FRAMING.search(head):  # the pattern alone is slow
         return True
-    return outcome.status in (204, 304) and bool(_GUNICORN.search(outcome.head))
+    return status in (204, 304) and bool(_GUNICORN.search(head))
 
 
 def _left_in(transport: asyncio.Transport) -> bytes:
@@ -269,7 +271,7 @@ class Connection(asyncio.Protocol):
             outcome = self._parser.feed(data)
             while outcome is not None:
                 # Last: the service closes, a 204 or 304 announces a body, or more bytes may come.
-                is_last = not self._parser.keep_alive or _may_send_more(outcome)
+                is_last = not self._parser.keep_alive or _may_send_more(outcome.status, outcome.head)
                 if is_last and len(self._calls) > 1:
                     # The later calls are lost anyway, and this answer may be to one of them: uvicorn refuses at once
                     # what it can't parse, and `http.server` goes on if a handler gives no answer.

@@ -88,7 +88,7 @@ class Omissions:
         """
         if index in self.chosen_by_drill:
             return SAID_503  # any 5xx will do: a drill does not tell them apart
-        return on_record if self._left_out.get(index) == status_of(on_record) else b""
+        return on_record if index in self._left_out and self._left_out[index] == status_of(on_record) else b""
 
     def note_answer(self, index: Index, ours: bytes, on_record: bytes, *, excused: bool) -> None:
         """Take what this copy answered to a command that has an answer on record.

@@ -156,7 +156,7 @@ class Suspects:
 
     def is_in_question(self, index: Index) -> bool:
         """Say whether a command is a suspect, or `awaits_ruling`. Then it has to go to the service alone."""
-        return index in self._suspects or self.awaits_ruling(index)
+        return index in self._suspects or index in self._mine or index in self._cannot_report
 
     def awaits_ruling(self, index: Index) -> bool:
         """Say whether this copy has stopped trying a command. Only peers or an operator can move it now."""

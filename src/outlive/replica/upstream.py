@@ -12,7 +12,9 @@ import functools
 import math
 from collections import deque
 from collections.abc import Callable
-from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
 
 from outlive import limits
 from outlive.addresses import split_address
@@ -25,7 +27,7 @@ RESTARTING = "the service is being restarted"
 JUST_WOKEN_SECONDS = 5.0
 
 
-class _Waiting(NamedTuple):
+class _Waiting(msgspec.Struct, frozen=True):
     data: bytes
     method: bytes
     done: Callable[[Answer], None]
@@ -247,7 +249,7 @@ class Upstream:
             waiting.done(UNWANTED)
         else:
             self._with_room.append(connection)
-            self._send(connection, waiting._replace(retry=False))
+            self._send(connection, replace(waiting, retry=False))
             while self._drop_unwanted() and self._with_room and self._with_room[-1].open:
                 self._send(self._with_room[-1], self._queue.popleft())
 
@@ -280,10 +282,11 @@ class Upstream:
         if connection in self._full and (connection.room or not connection.busy):  # or a queued call loses its place
             del self._full[connection]
             self._with_room.append(connection)
-        self._start_queued()
+        if self._queue:
+            self._start_queued()
         if waiting.retry and resets == self._resets and isinstance(answer, CallFailed) and self._may_retry(answer):
             self.renew()  # the service may be closing the other kept connections, too
-            self._start(waiting._replace(retry=False, done=lambda second: waiting.done(_known(answer, second))))
+            self._start(replace(waiting, retry=False, done=lambda second: waiting.done(_known(answer, second))))
         else:
             waiting.done(answer)
 

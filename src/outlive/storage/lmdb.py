@@ -107,6 +107,8 @@ class LmdbStore:
         """As it has to be in the file."""
         self._open_records: dict[Slot, _Open] = {}
         """Of every record above the chosen prefix; a window at most."""
+        self._removed_to: Slot = 0
+        """The file is known to hold no record up to here."""
         self.damaged: tuple[Slot, ...] = ()
         with ExitStack() as held:
             with self._fencing():
@@ -199,14 +201,18 @@ class LmdbStore:
         held = {slot: record for slot, record in self._open_records.items() if known < slot <= change.last}
         held |= {slot: _Open.of(record) for slot, record in records.items()}
         gone = self._open_records.keys() - held.keys()
+        still_open = {slot: held[slot] for slot in sorted(held) if slot > change.chosen}
         membership = encode_membership(self._tag, change.membership) if change.membership else None
-        meta = self._meta_after(change, held, membership)
+        meta = self._meta_after(change, held, _open_digest(still_open), membership)
         with self._fencing():
             self._write(meta, records, membership, gone, trim=LOG_TRIM_RECORDS_MAX + len(records))
-        self._open_records = {slot: held[slot] for slot in sorted(held) if slot > change.chosen}
-        self.damaged = tuple(slot for slot in self.damaged if slot > change.base.slot)
+        self._open_records = still_open
+        if self.damaged:
+            self.damaged = tuple(slot for slot in self.damaged if slot > change.base.slot)
 
-    def _meta_after(self, change: Change, held: Mapping[Slot, _Open], membership: bytes | None) -> StoreMeta:
+    def _meta_after(
+        self, change: Change, held: Mapping[Slot, _Open], open_digest: int, membership: bytes | None
+    ) -> StoreMeta:
         """Return the meta record as of a change that leaves `held` above what was chosen before, or is now trimmed."""
         before = self._meta
         newly_chosen = range(max(before.chosen, change.base.slot) + 1, change.chosen + 1)
@@ -222,7 +228,7 @@ class LmdbStore:
             chosen_ballot,
             change.base,
             before.commits + 1,
-            _open_digest({slot: held[slot] for slot in sorted(held) if slot > change.chosen}),
+            open_digest,
             record_checksum(membership) if membership else before.membership_checksum,
             prefix,
         )
@@ -261,7 +267,8 @@ class LmdbStore:
                 raise StorageBroken(f"{self._file}: overwritten while in use", _STOP_FIRST)
             for slot in gone:
                 txn.delete(slot_key(slot))
-            meta = meta._replace(chosen_digest=_trimmed(txn, meta, trim))
+            if trim and self._removed_to < meta.base.slot:
+                meta = meta._replace(chosen_digest=self._trim(txn, meta, trim))
             meta_record = encode_meta(self._tag, meta)
             # One call: each gives up the interpreter and has to get it back.
             txn.cursor().putmulti([*items, (META_KEY, meta_record)])
@@ -269,6 +276,20 @@ class LmdbStore:
             raise StorageBroken(f"{self._file}: replaced while in use", _STOP_FIRST)
         self._counter.write(meta.commits)
         self._meta, self._meta_record = meta, meta_record
+
+    def _trim(self, txn: lmdb.Transaction, meta: StoreMeta, records_max: int) -> digest.Digest:
+        """Remove some of the records up to the base, and return the digest of the prefix without them."""
+        result = meta.chosen_digest
+        end = slot_key(meta.base.slot)
+        cursor = txn.cursor()
+        more = cursor.first()
+        for _ in range(records_max):
+            if not more or (key := bytes(cursor.key())) > end:
+                self._removed_to = meta.base.slot  # if the commit fails, the store is fenced
+                break
+            result = digest.removed(result, int.from_bytes(key, "big"), record_checksum(cursor.value()))
+            more = cursor.delete()
+        return result
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
@@ -367,20 +388,6 @@ class LmdbStore:
         except (lmdb.Error, OSError) as error:
             self._fault = StorageBroken(f"log: {error}", "check the disk; a new start goes on from what is left on it")
             raise self._fault from error
-
-
-def _trimmed(txn: lmdb.Transaction, meta: StoreMeta, records_max: int) -> digest.Digest:
-    """Remove some of the records up to the base, and return the digest of the prefix without them."""
-    result = meta.chosen_digest
-    end = slot_key(meta.base.slot)
-    cursor = txn.cursor()
-    more = records_max > 0 and cursor.first()
-    for _ in range(records_max):
-        if not more or (key := bytes(cursor.key())) > end:
-            break
-        result = digest.removed(result, int.from_bytes(key, "big"), record_checksum(cursor.value()))
-        more = cursor.delete()
-    return result
 
 
 def _present(txn: lmdb.Transaction, slot: Slot) -> bytes | memoryview:
