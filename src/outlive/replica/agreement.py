@@ -187,7 +187,7 @@ class Agreement:
         this copy      the ledger has                      what is done
         differs        anything                            nothing is told
         executed it    anything, but it is set aside       the copy is wrong
-        passed it by   an answer that is not agreed        the ledger is cut there: it was set aside since
+        passed it by   an answer that is not agreed        it was set aside since: cut there, then the next row
         anything       nothing, or what this `completes`   the answer is kept and told; `_adopt` compares it later
         anything       another answer                      the copy is wrong; `contract`: see `_use_up_retry`
         anything       the same answer                     the file is brought up to date; it may leave once agreed

@@ -173,12 +173,12 @@ class Failures:
             self._inquest.service_ended()
             self.on_service_failed()
         if saw_calls:
-            self._suspect("ended")
+            self._interrupt("ended")
 
     def _suspect_lost(self, failed: CallFailed) -> None:
         """The calls of a living service may have been executed or not. Alone on a rebuilt one it will show."""
         self._distrust_index(was_cut_off=failed.may_still_run)
-        self._suspect("ended")  # a lost connection counts as that, too
+        self._interrupt("ended")  # a lost connection counts as that, too
         if not (self._lane.single_use or self._lane.has_just_woken):
             log.warning("each call gets a connection of its own from now on", why=failed.why)
             self._lane.single_use = True  # so that the failure of a connection is that of its call
@@ -199,7 +199,7 @@ class Failures:
             agreement.omissions.note_no_answer(index, status)
             self._reset_penalties()
         self._distrust_index(was_cut_off=True)
-        self._suspect("ended")  # its connection, if not the service
+        self._interrupt("ended")  # its connection, if not the service
 
     def hung_by_itself(self) -> str:
         """Suspect no command: the heartbeat has missed its signs before the service got one."""
@@ -221,7 +221,7 @@ class Failures:
         others = reading or had_other_work or self._applier.in_flight > 1
         why = self._name_if_agreed(why, READS_HINT if reading else HANG_HINT)
         self._distrust_index()
-        self._suspect("silent", undisturbed=not others)
+        self._interrupt("silent", undisturbed=not others)
         if not self._majority.agreement.scanning:  # see `service_ended`
             self.on_service_failed()
         return why
@@ -253,11 +253,12 @@ class Failures:
         if agreement.in_contract_state and may_differ and self._starter.can_be_emptied():
             self._majority.wrong.set(index)
 
-    def _suspect(self, cause: Cause, *, undisturbed: bool = True) -> None:
-        """Have what was at the service looked into. An answer that is still on its way comes too late.
+    def _interrupt(self, cause: Cause, *, undisturbed: bool = True) -> None:
+        """Stop the applier, and have what was at the service looked into. An answer on its way comes too late.
 
         If reads, passed calls or later commands were there too, a service may have been busy with those: then its
-        silence says nothing of the command. Call it last: the applier forgets here what was at the service.
+        silence says nothing of the command. Only one that is not agreed becomes a suspect: see `Suspects.failed`.
+        Call it last: the applier forgets here what was at the service.
         """
         if not self._applier.in_flight:
             return

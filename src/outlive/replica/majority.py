@@ -468,8 +468,7 @@ class Majority:
             self.on_rebuild(Trouble(index, FORGOTTEN if on_record == UNKNOWN else SET_ASIDE, blame="nobody"))
             return
         if index > self.agreement.agreed and is_weakened(on_record):
-            # It has no vote there, and would be rebuilt for ever. Nothing is reported, but it stops at the command.
-            self.suspects.report(index, "operator")
+            self.suspects.stop_trying(index)  # it has no vote there, and would be rebuilt for ever
         answered = self.answered(index)
         command = None if answered is None or answered.command.is_note else answered.command
         parts = {} if answered is None or command is None else self.digest_of.parts(answered.outcome)

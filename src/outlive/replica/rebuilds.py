@@ -60,10 +60,10 @@ class Rebuilds:
     def judge(self, trouble: Trouble, now: float) -> str:
         """Decide what follows from one more difference, and return why the copy is rebuilt.
 
-        the first row that holds                              the next start
-        it may be loading, and `pause` can still grow         waits longer
-        it is the copy's fault, and one too many              is from further back; if there is none, the copy gives up
-        anything else                                         is like this one; the copy's own fault is counted
+        the first row that holds                        the next service
+        it may be loading, and `pause` can still grow   gets more time before its first command
+        it is the copy's fault, and one too many        starts from further back; if it can't, the copy gives up
+        anything else                                   starts like this one; the copy's own fault is counted
 
         Say that a start takes a second, and the service always answers 503. The pauses are 0.1, 1.1, 3.2, 7.4 s and so
         on. If it fails even after the longest one, that is no loading, and the other rows apply.

@@ -180,7 +180,7 @@ class Recovery:
 
     async def _start_service(self) -> None:
         """Return once a service stands at a known index, and has had its time to load."""
-        pause = limits.BACKOFF_SECONDS_MIN
+        backoff = limits.BACKOFF_SECONDS_MIN
         earliest: Index | None = None
         while True:
             if self.recheck is not None:
@@ -190,10 +190,10 @@ class Recovery:
             if earliest is None:
                 earliest = self.starter.began_with
             elif self.starter.began_with < earliest:  # or each refused snapshot would cost more than the last
-                earliest, pause = self.starter.began_with, limits.BACKOFF_SECONDS_MIN
+                earliest, backoff = self.starter.began_with, limits.BACKOFF_SECONDS_MIN
                 self._service.reset_backoff()
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, limits.BACKOFF_SECONDS_MAX)
+            await asyncio.sleep(backoff)
+            backoff = min(2 * backoff, limits.BACKOFF_SECONDS_MAX)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._rebuilds.pause):
                 await self._service.wait_ended()

@@ -237,6 +237,11 @@ class Suspects:
         self._mine = self._mine | {index: report}
         self._save()
 
+    def stop_trying(self, index: Index) -> None:
+        """Stand before a command without a report, until peers or an operator decide."""
+        if index not in self._mine:
+            self._cannot_report.add(index)
+
     def join_reports(self) -> None:
         """Report the first open command, if a peer has: this copy has given up at an earlier one, and stops there.
 
