@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -61,3 +63,24 @@ def test_a_log_that_gets_its_last_slots_back_leaves_nothing_against_the_service(
     check_at_rescue(tmp_path, {7: b"abcd"}.__getitem__)
     assert not WrongMark(tmp_path).at
     assert not (tmp_path / "outvoted").exists()
+
+
+POWER_CUT = """
+truncate -s 16M image; mkfs.ext4 -q image; mkdir disk; mount -o loop image disk
+"$0" -c "$1"
+umount disk; mount -o loop image disk; cp disk/reached .; umount disk
+"""
+NOTE_AND_CUT = """
+import fcntl, os, pathlib, struct, outlive.replica.reached as reached
+reached.Reached(pathlib.Path("disk"), pathlib.Path("outvoted")).note(7, b"abcd")
+os.fsync(os.open("disk", os.O_RDONLY))  # as the ledger does, which lies beside it
+fcntl.ioctl(os.open("disk", os.O_RDONLY), 0x8004587D, struct.pack("I", 2))  # EXT4_IOC_SHUTDOWN, and flush nothing
+"""
+
+
+@pytest.mark.slow
+def test_a_power_cut_does_not_leave_the_file_empty(tmp_path: Path) -> None:
+    command = ("unshare", "--mount", "sh", "-ec", POWER_CUT, sys.executable, NOTE_AND_CUT)
+    subprocess.run(command, cwd=tmp_path, check=True, timeout=60)
+    with pytest.raises(LogsDiffer, match="up to slot 7"):
+        restarted(tmp_path).note(7, b"else")

@@ -5,18 +5,18 @@ If the other disks were set back meanwhile, other commands take their places, an
 would tell its index and be believed, though it holds what no log has. Any other service executes the log anew.
 
 The file is overwritten in place, without an fsync. After a power cut it may tell of an earlier slot, which is true too.
+Only its first contents wait for the disk, or a power cut would leave it empty.
 """
 
 from __future__ import annotations
 
-import os
 import struct
 from collections.abc import Callable
 from pathlib import Path
 
 import structlog
 
-from outlive.durable import with_checksum, without_checksum
+from outlive.durable import replace_file, with_checksum, without_checksum
 from outlive.errors import LogsDiffer
 from outlive.replica.memos import remove_memo
 from outlive.replica.other_log import outvoted
@@ -66,8 +66,11 @@ class Reached:
 
     def _write(self, content: bytes) -> None:
         try:
-            with open(os.open(self._file, os.O_WRONLY | os.O_CREAT, 0o666), "wb", buffering=0) as file:
-                file.write(content)
+            try:
+                with self._file.open("r+b", buffering=0) as file:
+                    file.write(content)
+            except FileNotFoundError:
+                replace_file(self._file, content)
         except OSError as error:
             if not self._has_warned:
                 self._has_warned = True
