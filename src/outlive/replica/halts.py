@@ -12,10 +12,12 @@ from outlive.types import Index
 
 
 class Ruling(NamedTuple):
-    """Why a command is set aside."""
+    """Why a command is set aside, alone or as one of those in a halt."""
 
     blamed: Index
-    """The command that caused it: itself, or the one because of which all writes are refused."""
+    """The command that caused it: itself, or the one because of which all writes are refused.
+
+    If that one was agreed, and a copy can't repeat its answer, it stays executed. Only the later ones are set aside."""
     cause: Cause
     differing: str = ""
     """What differs between the copies' answers."""

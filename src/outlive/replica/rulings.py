@@ -62,7 +62,8 @@ class _Before(NamedTuple):
 class Rulings:
     """What the log says about commands that can't be executed.
 
-    `on_ruled` is told of the command that a ruling blames, but not of the later ones that a halt refuses.
+    `on_ruled` is told of a command that reports or an operator set aside, but not of the later ones that a halt
+    refuses. A halt for an `Unrepeatable` starts after that note, where no copy has been yet, so it is not told at all.
     `on_excused` is told between which ones only the agreed statuses count any more, and whether what they did may be
     lost; `on_snapshots_invalid` between which ones each copy's snapshots are its own; and `on_retrial` from and up to
     where all copies execute the log anew.
