@@ -161,8 +161,8 @@ class Failures:
         """Have an end looked into. Without `saw_calls`, it never got the open calls, so those are not to blame.
 
         The inquest hears of an end between calls, or at an agreed command, and opens at the second such end. A command
-        that is not agreed yet becomes a suspect instead. An end during a scan tells nothing: the service was in a state
-        that no living copy had.
+        that is not agreed yet becomes a suspect instead, by `_interrupt`. An end during a scan tells nothing: the
+        service was in a state that no living copy had.
         """
         if not saw_calls:
             self._applier.stop()  # from here on, no call is in flight

@@ -161,7 +161,7 @@ class Majority:
         self.on_drop_unproven: Callable[[Index, Index], None] = lambda first, last: None
         """Told which commands all copies execute anew. Earlier snapshots are in doubt too, unless they are proven."""
         self.last_sent: Callable[[], Index] = lambda: self.agreement.executed
-        """Returns the last command that the service may have seen."""
+        """Returns the last command that the service may have seen. The `Applier` puts its own in place of this."""
         self._maybe_lost: deque[tuple[Index, str]] = deque(maxlen=limits.LETTERS_MAX)
         """Requests that failed in a replay, while no ledger told what they were answered before."""
         self._new_failures: deque[tuple[Index, bytes]] = deque()

@@ -10,6 +10,7 @@ Once the reports leave no answer that a majority could have given, the command i
 and one that has executed it is rebuilt without it. An answer leaves only when a majority gave it, any two majorities
 share a copy, and a report is on disk before it is proposed. So a command is answered or set aside, never both,
 unless an operator takes it back. A disk that was set back can break that, and a replica that sees it ends.
+With `answers = "first"` no answer waits for a majority, so a client may hear one to a command that is then set aside.
 
 `suspects` decides what this copy reports. Here is what follows from the log, and that is the same at every copy.
 
