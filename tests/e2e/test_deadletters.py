@@ -68,6 +68,11 @@ def test_an_operator_sees_to_what_was_set_aside(clusters: Clusters) -> None:
     assert retried.stderr.startswith("error: The request ended the service or its connection, and was set aside - ")
     (again,) = eventually(lambda: letters(cluster), 10, "it is set aside again")
     assert again["index"] > letter["index"]
+
+    def old_letter() -> str:
+        return deadletter(cluster, "show", str(letter["index"])).stderr  # a client's 502 still names that one
+
+    eventually(lambda: f"`outlive deadletter show {again['index']}`" in old_letter(), 10, "it leads to the new one")
     assert deadletter(cluster, "drop", str(again["index"])).returncode == 0
     assert letters(cluster) == []
     order(cluster, "sugar")

@@ -116,9 +116,12 @@ class DeadLetters:
             hint = "writes wait for it, and it gets one if the replicas can't settle it; ask again later"
             return problem(404, "no_such_letter", f"Command {index} has no dead letter yet", hint)
         retry, agreement = self._applier.sessions.find(request_id_of(_key_for(index))), self._applier.majority.agreement
-        if retry is None or retry.index > agreement.confirmed or agreement.was_not_executed(retry.index):
+        if retry is None or retry.index > agreement.confirmed:
             return _NO_SUCH_LETTER
         title = f"Dead letter {index} was retried as command {retry.index}"
+        if agreement.was_not_executed(retry.index):
+            hint = f"that was set aside too; see `outlive deadletter show {retry.index}`"
+            return problem(404, "no_such_letter", title, hint)
         return problem(404, "no_such_letter", title, f"its answer had status {retry.outcome.status}")
 
     def _refusal(self, request: Request) -> Outcome | None:
