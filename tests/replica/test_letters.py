@@ -113,3 +113,9 @@ async def test_a_write_that_is_refused_because_of_another_gets_no_letter(service
 def test_a_halt_in_an_older_log_still_blames_the_snapshot(as_logged: str) -> None:
     assert blames_snapshot(as_logged)
     assert not blames_snapshot("the body")
+
+
+@pytest.mark.parametrize("differing", ["status-id", "the field body", "the field status", "ETag, X-body"])
+def test_a_field_is_not_taken_for_the_status_or_the_body_by_its_name(differing: str) -> None:
+    halt = letter(7, payment(), "differs", differing)
+    assert b"mend it or ignore the field" in refusal_for(halt).body

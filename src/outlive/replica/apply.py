@@ -16,8 +16,10 @@ When the service ends, and when another has started:
 
     `stop`             any has ended, or is given up      the calls under way are given up; all else is kept
     `lose`             its state has gone with it         the same, and `applied` is 0
-    `load`, `forget`   one holds a snapshot, or nothing   all is set anew, in `Majority` too
+    `load`, `forget`   one holds a snapshot, or nothing   the place in the log and the session table are set anew
     `assume_applied`   a `contract` one is further        the applier moves there without a call
+
+What this replica has answered, agreed on, suspected or reported outlasts all of these. It is held to that.
 """
 
 from __future__ import annotations

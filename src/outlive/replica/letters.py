@@ -6,6 +6,8 @@ The newest LETTERS_MAX are kept.
 
 from __future__ import annotations
 
+import re
+
 import msgspec
 
 from outlive import limits
@@ -77,6 +79,8 @@ _LIKELY = {
     "etag": "times or random ids",
     "status": "a fault at some copies (see their logs), or chance",
 }
+_STATUS_OR_BODY = re.compile(r"(^status|(^| )(?<!the field )body)($|[ ,])")
+"""To ignore a field cures neither. A field may be named `status-id`, or `body`: that one is "the field body"."""
 
 
 def request_line(head: bytes) -> str:
@@ -120,8 +124,7 @@ def _way_out(halt: Letter) -> str:
     elif halt.differing.startswith(("the body", "a header field")):  # the same, and all copies may do so alike
         likely = "changed code, or else a clock, random numbers or ids"
     causes = f"the likely cause is {likely}; " if halt.head else ""  # why tells it
-    is_no_field = halt.differing.startswith("status") or "body" in halt.differing.replace(",", "").split()
-    cure = "mend it" if is_no_field else "mend it or ignore the field"
+    cure = "mend it" if _STATUS_OR_BODY.search(halt.differing) else "mend it or ignore the field"
     return (
         f"{causes}if a new version began this, go back to the old one, else {cure}; writes are refused until you then"
         f" run `outlive deadletter drop {halt.index}`"
