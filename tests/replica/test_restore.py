@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import resource
 import sys
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 from tests.replica.copies import Copy, Mesh, bodies
 from tests.replica.parts import ALONE, MemoryOrdering, Request, agreeing, batch_of, command, free_address, http, until
 from tests.storage.made import CLUSTER, made
@@ -426,6 +428,24 @@ async def test_a_snapshot_in_slight_doubt_is_used_once_the_earlier_one_has_faile
     assert await restorer.newest() is new
     await restorer.confirm(new)
     assert restorer.unconfirmed == "it differs"
+
+
+async def test_a_snapshot_that_can_not_be_opened_for_now_is_waited_for(tmp_path: Path) -> None:
+    store, ordering = SnapshotStore(tmp_path, CLUSTER), MemoryOrdering([batch_of(command(n)) for n in range(30)])
+    only = made(store, 10)
+    ordering.trim(ordering.base_at(10))
+    restorer = Restorer(store, DirectoryDriver(tmp_path), ordering, _nobody)
+    assert await restorer.newest() is only  # which also starts the thread that needs no descriptor later
+    descriptors = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with capture_logs() as logs:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (0, descriptors[1]))
+        try:
+            newest = asyncio.create_task(restorer.newest())
+            await until(lambda: bool(logs))
+        finally:
+            resource.setrlimit(resource.RLIMIT_NOFILE, descriptors)
+        assert await newest is only
+    assert {entry["event"] for entry in logs} == {"snapshot can't be read now"}, "no peer has to send it"
 
 
 @pytest.mark.parametrize("version", ["", "new"])

@@ -105,8 +105,8 @@ async def test_a_log_that_nothing_trims_is_warned_of_as_it_grows(
     monkeypatch.setattr(limits, "LOG_ENTRIES_WARN", 150)
     one = Trimmer(ordering, None, lambda: 0, dict)
     with capture_logs() as logs:
-        for length in (100, 100, 199, 200, 200):
+        for length in (100, 100, 199, 200, 200, 10, 100):  # as short as after a trim, and long again
             ordering.log = [batch_of(command(2 * n), command(2 * n + 1)) for n in range(length)]
             one.look()
-    assert [line["entries"] for line in logs] == [200, 400]
+    assert [line["entries"] for line in logs] == [200, 400, 200]
     assert ordering.base.slot == 0

@@ -189,7 +189,8 @@ class Agreement:
         executed it    anything, but it is set aside       the copy is wrong
         passed it by   an answer that is not agreed        it was set aside since: cut there, then the next row
         anything       nothing, or what this `completes`   the answer is kept and told; `_adopt` compares it later
-        anything       another answer                      the copy is wrong; `contract`: see `_use_up_retry`
+        anything       another answer                      the copy is wrong
+        got a 5xx      UNKNOWN, in state `contract`        the copy is wrong the first time: see `_use_up_retry`
         anything       the same answer                     the file is brought up to date; it may leave once agreed
         """
         assert index == self.executed + 1, (index, self.executed)

@@ -3,7 +3,7 @@
 The loop is driven by callbacks rather than a coroutine: the next call goes out from within the callback that brought
 the last answer. State that all replicas share (applied index, agreed time, session table, digest) changes only
 from this loop, and is a function of the log and of the service's answers; `sessions` says where its outcomes may
-differ. `Rulings.remember` does that for notes.
+differ. For a note, the loop has `Rulings.remember` change the session table.
 
 At the ends of some batches of commands, told by `due`, the loop stands still with nothing at the service, so that a
 snapshot can be taken; it goes on at `resume`.

@@ -187,10 +187,11 @@ class Restorer:
             snapshot = await asyncio.to_thread(self._store.newest_sound)
             if _slot_of(snapshot) >= self._first_slot:
                 break
-            if self.reconsider():
-                continue
-            log.warning("no snapshot here for the beginning of the log", slot=self._first_slot)
-            await self._obtain(self._first_slot)
+            if any(one.slot >= self._first_slot for one in self._store.held):  # we lack descriptors or memory for now
+                await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
+            elif not self.reconsider():
+                log.warning("no snapshot here for the beginning of the log", slot=self._first_slot)
+                await self._obtain(self._first_slot)
         if snapshot is not None and snapshot.slot > self._ordering.status().point:
             facts = snapshot.manifest.facts
             self._ordering.install(facts.base, facts.membership)

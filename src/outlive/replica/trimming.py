@@ -88,7 +88,9 @@ class Trimmer:
 
     def _warn(self) -> None:
         entries = self._ordering.status().last_index - self._ordering.base.index
-        if entries >= self._warn_at:
+        if entries < limits.LOG_ENTRIES_WARN:
+            self._warn_at = limits.LOG_ENTRIES_WARN  # it may have been long before a trim
+        elif entries >= self._warn_at:
             self._warn_at = 2 * entries
             log.warning(
                 "log is long", entries=entries, hint="see why checkpoints or restore drills fail, here or at a member"

@@ -32,6 +32,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Transfer      a snapshot that leads further        Recovery
 
 Nobody tells AnswerDesk that the service is gone. It sees that `Applier.stretch` has grown, and forgets its answers.
+Nor is it told of a ruling: its sweep looks at `Majority.last_set_aside`.
 
 Questions are set the same way. Suspects asks Reads whether the service `is_reading`, before it lets a suspect in.
 The ordering asks Recovery whether the copy `keeps_up`, before it lets a newcomer vote.
