@@ -12,6 +12,7 @@ import sys
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import AnyStr
 from zlib import crc32
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
@@ -164,6 +165,22 @@ def sync_file_system(path: Path) -> None:
 def program(name: str) -> str:
     """Return the program beside our Python, if there is one: a service's image may have none, or BusyBox's."""
     return shutil.which(name, path=os.path.dirname(sys.executable)) or name
+
+
+def real_path(path: AnyStr | os.PathLike[AnyStr]) -> AnyStr | None:
+    """Return where a path leads, even if nothing is there; None if it takes more links than Linux follows.
+
+    `os.path.realpath` recurses for each link, and a client may have a service chain a thousand.
+    """
+    try:
+        os.stat(path)
+    except OSError as error:
+        if error.errno == errno.ELOOP:
+            return None
+    try:
+        return os.path.realpath(os.fspath(path))
+    except RecursionError:  # it goes on after "missing/..", where Linux has stopped
+        return None
 
 
 def below(path: str, directory: str) -> str | None:

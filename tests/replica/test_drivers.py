@@ -354,6 +354,22 @@ def test_the_text_of_a_link_is_kept_to_the_letter(place: Path) -> None:
     assert {name: os.readlink(place / name) for name in texts} == texts
 
 
+def test_a_chain_of_more_links_than_linux_follows_is_kept(place: Path) -> None:
+    """A client may have the service unpack one. To follow it to its end would overflow the stack."""
+    texts = {f"c{n}": f"c{n + 1}" for n in range(1100)} | {"whole": f"{place}/c0", "detour": "missing/../c0"}
+    for name, text in texts.items():
+        os.symlink(text, place / name)
+    restore(DirectoryDriver(place), captured(DirectoryDriver(place)))
+    assert {name: os.readlink(place / name) for name in texts} == texts
+
+
+def test_a_link_to_a_loop_out_of_the_directory_is_no_state(place: Path) -> None:
+    (place.parent / "loop").symlink_to("loop")
+    (place / "link").symlink_to(place.parent / "loop")
+    with pytest.raises(Misbehaviour, match="a link out of its directory"):
+        captured(DirectoryDriver(place))
+
+
 def test_a_link_out_of_the_directory_is_no_state(place: Path) -> None:
     """It could not be put back, and by then the log would be gone."""
     (place / "config").symlink_to("../config")

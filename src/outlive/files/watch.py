@@ -11,6 +11,7 @@ from termios import FIONREAD
 import structlog
 from inotify_simple import INotify, flags
 
+from outlive.durable import real_path
 from outlive.errors import Misuse
 from outlive.files.changes import Path
 from outlive.files.contents import CHANGED, is_too_long
@@ -81,7 +82,7 @@ class Watch:
         if is_too_long(directory):
             return []
         place = os.path.join(self._root, directory)
-        if os.path.realpath(os.path.dirname(place)) != os.path.dirname(place):
+        if real_path(os.path.dirname(place)) != os.path.dirname(place):
             return []  # a link leads there now: the directory has another name, or is none of ours
         try:
             self._watch(place, directory)

@@ -30,7 +30,7 @@ from typing import Any, Literal
 import msgspec
 
 from outlive import limits
-from outlive.durable import attributes, walk
+from outlive.durable import attributes, real_path, walk
 from outlive.errors import encodable
 from outlive.replica.drivers import DirectoryDriver
 from outlive.storage.snapshots import Snapshot
@@ -264,7 +264,7 @@ def _is_database(path: Path) -> bool:
         if file.read(len(_SQLITE)) != _SQLITE:
             return False
     beside = [*filter(os.path.lexists, (f"{path}{end}" for end in _BESIDE_SQLITE))]
-    is_plain = all(os.path.realpath(one) == one and os.path.isfile(one) for one in (str(path), *beside))
+    is_plain = all(real_path(one) == one and os.path.isfile(one) for one in (str(path), *beside))
     return is_plain and not any(map(_names_super_journal, beside))
 
 

@@ -31,7 +31,7 @@ from typing import IO, Protocol, cast
 
 from outlive import limits
 from outlive.addresses import split_address
-from outlive.durable import attributes, below, fsync_path, remove_tree, walk
+from outlive.durable import attributes, below, fsync_path, real_path, remove_tree, walk
 from outlive.errors import Misbehaviour
 from outlive.replica.processes import MARK, Processes
 
@@ -407,12 +407,19 @@ def _target(link: Path, root: Path) -> str:
     target = os.readlink(link)  # pathlib would tidy it, and some services keep data there
     # One that leaves and comes back by the directory's name would lead elsewhere in a restore, which has another.
     leaves = os.path.normpath(link.parent.relative_to(root) / target).partition("/")[0] == ".."
-    if leaves or not Path(os.path.realpath(link)).is_relative_to(os.path.realpath(root)):
+    if leaves or not _ends_inside(link, root):
         raise Misbehaviour(
             f"the state holds a link out of its directory, to {target!r}", "have the service copy the file"
         )
     inside = below(target, str(root))
     return target if inside is None else os.path.relpath(f"{root}{inside}", link.parent)
+
+
+def _ends_inside(link: Path, root: Path) -> bool:
+    """Say whether a link leads into `root`. One that can't be followed to its end is judged by its text."""
+    if (end := real_path(link)) is not None:
+        return Path(end).is_relative_to(os.path.realpath(root))
+    return below(os.path.abspath(link.parent / os.readlink(link)), str(root)) is not None
 
 
 def _untidy_rest(link: Path, root: Path) -> str:
@@ -460,7 +467,7 @@ def _make_links(links: Sequence[tarfile.TarInfo], root: Path, later: Path) -> No
     for link in links:
         (root / link.name).symlink_to(link.linkname)
     for link in links:
-        if not Path(os.path.realpath(root / link.name)).is_relative_to(os.path.realpath(root)):
+        if not _ends_inside(root / link.name, root):
             raise Misbehaviour(f"the state holds a link out of its directory, to {link.linkname!r}")
     for link in links:
         if _ABSOLUTE in link.pax_headers:
