@@ -287,6 +287,16 @@ async def test_the_next_service_does_not_get_what_a_peer_has_reported_since_the_
         await copy.close()
 
 
+async def test_a_command_is_named_until_it_is_set_aside(three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "TRIAL_SECONDS", 0.05)
+    monkeypatch.setattr(limits, "UNDECIDED_SECONDS", 60)
+    suspects = three.views[TWO].suspects
+    suspects.failed(1, "silent")
+    await until(lambda: suspects.long_open == 1)
+    three.views[ONE].suspects.failed(1, "silent")
+    await until(lambda: causes(three) == ["silent"] * 3 and not suspects.long_open)
+
+
 async def test_a_command_is_named_while_writes_wait_for_it(three: Three, monkeypatch: pytest.MonkeyPatch) -> None:
     """One copy has answered it, one tries it again, and one is still at it."""
     monkeypatch.setattr(limits, "TRIAL_SECONDS", 0.05)
