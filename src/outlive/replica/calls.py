@@ -343,7 +343,7 @@ class Connection(asyncio.Protocol):
             is_broken = status >= 200 or (self._answering and lost is Fate.UNANSWERED)  # a timeout may follow a 103
             self._fail(CallFailed(Fate.BROKEN if is_broken else lost, str(error), status, at_once))
             return
-        if outcome is None:
+        if outcome is None:  # the parser awaited no answer; if it did and none came, it has raised above
             self._fail(CallFailed(lost, "the service closed the connection without an answer"))
         elif len(self._calls) != 1:
             self._fail(CallFailed(Fate.LOST, LAST_TOO_EARLY))

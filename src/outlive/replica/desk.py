@@ -292,6 +292,7 @@ class AnswerDesk:
             call.body,
         )
         waiter = Waiter(command, deadline, done, self._loop.time())
+        self._served_at = waiter.born_at  # it may be down again before a sweep has seen it ready
         self._newest_index = self._log_end() + 1
         self._waiters[request_id] = waiter
         self._waiting_bytes += waiter.size
@@ -531,7 +532,8 @@ class AnswerDesk:
         is_away = now - self._served_at > limits.UNPROPOSED_SECONDS_MAX
         for request_id, waiter in list(self._waiters.items()):
             # A client with a key may get the answer from another replica. Others wait while a rebuild may help.
-            elsewhere = is_away and waiter.taken and (waiter.fingerprint or self._majority.rebuilds_failed)
+            has_key = bool(waiter.fingerprint)
+            elsewhere = is_away and waiter.taken and (has_key or self._majority.rebuilds_failed)
             waited_long = not waiter.taken and now - waiter.born_at > limits.UNPROPOSED_SECONDS_MAX
             if refusal := self._refusal_if_set_aside(waiter):
                 self._forget(request_id, waiter)
@@ -547,7 +549,8 @@ class AnswerDesk:
     def _refusal_if_set_aside(self, waiter: Waiter) -> Outcome | None:
         """Return the refusal of a command that this copy has answered, and that is set aside now.
 
-        The rebuild would tell the same, but too late for the client. A command that got no answer here has to wait.
+        The rebuild would tell the same, but too late for the client. It is a short cut, so only the letter of the
+        last such ruling is kept. Others wait for the rebuild, and so does a command that got no answer here.
         """
         if (letter := self._majority.last_set_aside) is None or not waiter.executed_at:
             return None
