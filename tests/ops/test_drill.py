@@ -22,6 +22,7 @@ from tests.ops.test_compose import config
 from tests.replica.parts import MemoryOrdering, batch_of, command, free_address, until
 from tests.storage.made import made
 
+from outlive import limits
 from outlive.config import AppConfig, SidecarConfig, SnapshotConfig, load_sidecar
 from outlive.ops import drill, ports
 from outlive.ops.rundir import CLUSTER_NAME
@@ -76,6 +77,37 @@ def test_a_stand_in_has_a_port_and_places_of_its_own(tmp_path: Path) -> None:
     file = tmp_path / "stand-in.toml"
     file.write_text(dump(told))
     assert load_sidecar(file) == told
+
+
+def on_host(tmp_path: Path, word: str) -> SidecarConfig:
+    """Its directories have short names, which other paths may end with."""
+    app = AppConfig("127.0.0.1:3001", command=["app", word], place="/data/place", state_dir="/data/app")
+    return config(tmp_path, app=app, snapshot=SnapshotConfig(driver="http"))
+
+
+@pytest.mark.parametrize(
+    "word",
+    [
+        "{}",
+        "--db={}/a",
+        "-d{}",
+        "-xf{}/a",
+        "sqlite:///{}/a",
+        "file://localhost{}",
+        "${{DIR:-{}}}",
+        "cd {} && a",
+        "{}.db",
+    ],
+)
+def test_a_path_into_the_living_copy_leads_to_the_stand_in(tmp_path: Path, word: str) -> None:
+    told = drill.stand_in_config(on_host(tmp_path, word.format("/data/app")), Path("/data/drill"))
+    assert told.app.command == ["app", word.format("/data/drill/app")]
+
+
+@pytest.mark.parametrize("word", ["/srv/data/app.py", "./data/app.py", "--config=my-shop/data/place/a"])
+def test_a_path_that_only_contains_that_of_the_living_copy_is_left_alone(tmp_path: Path, word: str) -> None:
+    """The stand-in would not start, and the log would never be cut."""
+    assert drill.stand_in_config(on_host(tmp_path, word), Path("/data/drill")).app.command == ["app", word]
 
 
 @pytest.mark.parametrize("port", [8000, 9001, 7102])
@@ -344,5 +376,11 @@ def test_an_inherited_variable_leads_to_the_stand_in(tmp_path: Path, monkeypatch
 
 
 def test_a_cross_check_waits_for_a_write_as_long_as_a_living_copy_does(tmp_path: Path) -> None:
-    patient = msgspec.structs.replace(drilled(tmp_path, ["app"]), call_seconds=60)
-    assert drill.stand_in_config(patient, tmp_path / "drill", "cross-check").app.start_seconds == 60
+    patient = msgspec.structs.replace(drilled(tmp_path, ["app"]), call_seconds=120)
+    assert drill.stand_in_config(patient, tmp_path / "drill", "cross-check").app.start_seconds == 120
+
+
+def test_a_cross_check_waits_for_a_start_and_a_restore_as_long_as_a_living_copy_does(tmp_path: Path) -> None:
+    """Otherwise a service with a large state would never be checked."""
+    told = drill.stand_in_config(drilled(tmp_path, ["app"], start_seconds=40), tmp_path / "drill", "cross-check")
+    assert told.app.start_seconds == 40 + limits.CAPTURE_SECONDS_MAX

@@ -46,6 +46,8 @@ _BEFORE_A_PORT = "|".join(
 """What shows that a number is the service's port, in words joined by NUL. In `--max-items=3000` it is none."""
 _BEFORE_AN_ARGUMENT = r"(?:^|[ \0])(?!-)[^ \0]+[ \0]"
 """A word that is no option, as in `http.server 3000`. In a variable that shows nothing: `RETRY_MS=1000 3000`."""
+_BEFORE_A_PATH = r"(?<![\w.])(?:-\w+|//localhost)?"
+"""A path starts here, also after a short option. `/data/app` is no part of `/srv/data/app.py` or `./data/app.py`."""
 
 
 def why_not(config: SidecarConfig) -> str:
@@ -124,14 +126,17 @@ async def _end(child: asyncio.subprocess.Process) -> None:
 def stand_in_config(config: SidecarConfig, home: Path, job: Job = "drill") -> SidecarConfig:
     """The settings of a stand-in for the service of `config`, with its places in `home`. Raises NetworkRefused.
 
-    Its `start_seconds` is the time for each of its steps. That is short in a cross-check, since a run waits for it.
+    Its `start_seconds` is the time for each of its steps: at least what a living copy has for a start with its restore,
+    or for a write. A cross-check gets no more than that, since a run waits for it.
     """
     free, app, snapshot = ports.pick(), config.app, config.snapshot
-    step_seconds = limits.SERVICE_START_SECONDS_MAX if job == "cross-check" else limits.DRILL_SILENCE_SECONDS_MAX
+    step_seconds = max(app.start_seconds + limits.CAPTURE_SECONDS_MAX, config.call_seconds)
+    if job != "cross-check":
+        step_seconds = max(step_seconds, limits.DRILL_SILENCE_SECONDS_MAX)
     assert app.place is not None
     seen = HOME if app.home else home
-    place, state_dir = str(seen / "place"), None if app.state_dir is None else str(seen / "app")
-    (host, port), places = split_address(app.address), {app.place: place, app.state_dir: state_dir}
+    places = {old: str(seen / name) for old, name in ((app.place, "place"), (app.state_dir, "app")) if old}
+    host, port = split_address(app.address)
     in_variables = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}", port, places)
     in_command = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}|{_BEFORE_AN_ARGUMENT}", port, places)
     hook = _moving(r"(?<![\d./-])", port, places)  # one that is missed would put an old state into the living copy
@@ -152,25 +157,24 @@ def stand_in_config(config: SidecarConfig, home: Path, job: Job = "drill") -> Si
             address=f"{ports.HOST}:{free.app}",
             command=in_command(app.command),
             env=dict(variable.split("=", 1) for variable in variables) | {"OUTLIVE_REPLICA": home.name},
-            start_seconds=max(app.start_seconds, config.call_seconds, step_seconds),
+            start_seconds=step_seconds,
             # If the living copy has given up its pipeline, each replay of a stand-in would learn why by a rebuild.
             pipeline=1 if Path(config.data_dir, DIRECTORY_NAME, SINGLE_USE).exists() else app.pipeline,
-            state_dir=state_dir,
-            place=place,
+            state_dir=None if app.state_dir is None else str(seen / "app"),
+            place=str(seen / "place"),
             home=None if app.home is None else str(home),
         ),
         snapshot=msgspec.structs.replace(snapshot, capture=hook(snapshot.capture), restore=hook(snapshot.restore)),
     )
 
 
-def _moving(before: str, port: int, places: dict[str | None, str | None]) -> Callable[[Sequence[str]], list[str]]:
+def _moving(before: str, port: int, places: dict[str, str]) -> Callable[[Sequence[str]], list[str]]:
     """Return what has words lead to a stand-in: by its `places`, and by `{port}` for a `port` that follows `before`."""
-    own = re.compile(rf"({before}){port}(?![\w.-])")
+    own_port = re.compile(rf"({before}){port}(?![\w.-])")
+    own_path = re.compile(f"({_BEFORE_A_PATH})({'|'.join(map(re.escape, places))})")
 
     def moved(words: Sequence[str]) -> list[str]:
-        text = "\0".join(words)
-        for old, new in places.items():
-            text = text if old is None or new is None else text.replace(old, new)
-        return own.sub(r"\1{port}", text).split("\0") if words else []
+        text = own_path.sub(lambda found: found[1] + places[found[2]], "\0".join(words))
+        return own_port.sub(r"\1{port}", text).split("\0") if words else []
 
     return moved

@@ -53,7 +53,7 @@ STEP_LIMITS = (
     "STATE_SILENCE_SECONDS_MAX",
     "DRILL_SILENCE_SECONDS_MAX",
 )
-"""All become a stand-in's `start_seconds`: it gives way to other processes, and so is slow on a busy machine."""
+"""All become a stand-in's `start_seconds`. `drill.stand_in_config` says how long that is for each job."""
 
 
 def main(job: Job, home: Path, *living: str) -> None:

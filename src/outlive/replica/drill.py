@@ -12,7 +12,7 @@ equal. It takes place in a process of its own; here is decided when, and what fo
 Which replica it falls to is drawn, with the last proven snapshot as the seed, so that they agree without a word. Where
 two think that it is theirs, only time is lost. Where there can be no drills, every snapshot counts as proven.
 
-The leader holds no drills while it hears a peer, and a replica with a full disk holds none. Their copies are checked
+No drill falls to the leader while it hears a peer, nor to a replica with a full disk. Their copies are checked
 only as the peer. As a rule the peer is whoever offers a snapshot first, so one that is always second would never be
 checked. Therefore a drill waits for a peer that is overdue (`_overdue`).
 """
@@ -185,7 +185,7 @@ class Drill:
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
         if why:
             self._statistics = DrillStatistics("off", why, 0, 0)
-            self._store.prove(ALL_PROVEN)  # which peers take for no proof
+            self._store.prove(ALL_PROVEN)  # so none is ever due again; peers take it for no proof
 
     def _due(self) -> bool:
         """Forget the checkpoints that a drill has covered, and say whether those since call for one here."""

@@ -14,6 +14,9 @@ snapshots leave out.
     a write is misanswered, or a read before the replay            failed
     anything else                                                  parted
 
+`Drill._carry_out` then has the last word: a difference from a peer of another version is unclear, and a pass fails if
+`ReadBack` knows that a restore loses state.
+
 Every difference counts, unless the operator has named its place. Nothing here can tell the time of an export from a
 time of creation that the restore has lost, or a set from a queue.
 """

@@ -8,7 +8,7 @@ It differs from a living copy in this:
     it has no peers         it is held only to its own earlier answers. A 503 soon after its start still has it rebuilt
     nothing gets agreed     so a command that fails its trial is never set aside, and the stand-in is given up
     it waits at the end     and at each restart, as for a checkpoint (`_stop_at`)
-    it has far more time    `ops/stand_in.py` raises four `limits` for its whole process
+    it has its own limits   `ops/stand_in.py` sets four `limits` for its process; no step has less time than usual
 
 It all belongs in a process of its own, beside which nobody waits.
 """

@@ -145,7 +145,8 @@ class Starter:
         self.began_with = 0 if snapshot is None else snapshot.index
         if self._mode == "contract" and self._majority.wrong.at != HALF_BUILT:
             last = await self.told_index()
-            # Nothing is compared before a peer's snapshot. The service may have stored there what most copies failed.
+            # `agreed` is before the snapshot if that came from a peer. Then this copy's answers up to there were never
+            # compared, and its service may hold a write that failed at most copies.
             if self.began_with <= min(last, self._majority.agreement.agreed):
                 return await self._go_on(last, snapshot)
             if 0 < last < self.began_with:
