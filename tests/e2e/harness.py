@@ -300,6 +300,11 @@ class Cluster:
                     found.append(process)
         return found
 
+    def cli(self, *words: str) -> subprocess.CompletedProcess[str]:
+        """Run a command of `outlive` on this cluster, as its operator does."""
+        command = (sys.executable, "-m", "outlive", *words, "--data-dir", str(self.data_dir))
+        return subprocess.run(command, capture_output=True, text=True, timeout=90)
+
     def stop_by_command(self) -> bytes:
         """Run `outlive stop`, and return what it said."""
         stop = (sys.executable, "-m", "outlive", "stop", "--data-dir", self.data_dir)

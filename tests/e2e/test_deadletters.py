@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
 import sys
 from pathlib import Path
 from typing import Any
@@ -17,18 +16,8 @@ OPTIONS = ("--ready", "/orders", "--request-seconds", "50")
 PROJECT = Path(__file__).parent / "apps"
 
 
-def deadletter(cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "outlive", "deadletter", *arguments, "--data-dir", str(cluster.data_dir)]
-    return subprocess.run(command, capture_output=True, text=True, timeout=90)
-
-
-def status(cluster: Cluster) -> str:
-    command = [sys.executable, "-m", "outlive", "status", "--data-dir", str(cluster.data_dir)]
-    return subprocess.run(command, capture_output=True, text=True, timeout=30).stdout
-
-
 def letters(cluster: Cluster) -> list[dict[str, Any]]:
-    listed = deadletter(cluster, "list", "-o", "json")
+    listed = cluster.cli("deadletter", "list", "-o", "json")
     assert listed.returncode == 0, listed.stderr
     rows: list[dict[str, Any]] = json.loads(listed.stdout)
     return rows
@@ -57,23 +46,23 @@ def test_an_operator_sees_to_what_was_set_aside(clusters: Clusters) -> None:
     assert (answer.status, answer.code) == (502, "set_aside")
     (letter,) = eventually(lambda: letters(cluster), 10, "it is listed")
     assert (letter["request"], letter["cause"]) == ("POST /imports", "ended")
-    assert "secret" not in deadletter(cluster, "list").stdout
-    shown = deadletter(cluster, "show", str(letter["index"])).stdout
+    assert "secret" not in cluster.cli("deadletter", "list").stdout
+    shown = cluster.cli("deadletter", "show", str(letter["index"])).stdout
     assert shown.startswith("POST /imports?token=secret HTTP/1.1\n")
     assert shown.endswith('\n\n{"password": "secret"}\n')
 
     order(cluster, "milk")
-    retried = deadletter(cluster, "retry", str(letter["index"]))
+    retried = cluster.cli("deadletter", "retry", str(letter["index"]))
     assert (retried.returncode, retried.stdout) == (2, ""), retried.stderr
     assert retried.stderr.startswith("error: The request ended the service or its connection, and was set aside - ")
     (again,) = eventually(lambda: letters(cluster), 10, "it is set aside again")
     assert again["index"] > letter["index"]
 
     def old_letter() -> str:
-        return deadletter(cluster, "show", str(letter["index"])).stderr  # a client's 502 still names that one
+        return cluster.cli("deadletter", "show", str(letter["index"])).stderr  # a client's 502 still names that one
 
     eventually(lambda: f"`outlive deadletter show {again['index']}`" in old_letter(), 10, "it leads to the new one")
-    assert deadletter(cluster, "drop", str(again["index"])).returncode == 0
+    assert cluster.cli("deadletter", "drop", str(again["index"])).returncode == 0
     assert letters(cluster) == []
     order(cluster, "sugar")
     eventually(lambda: orders(cluster) == [["tea", "milk", "sugar"]] * 3, 30, "all copies hold all that was answered")
@@ -91,14 +80,15 @@ def test_writes_are_refused_until_an_operator_has_seen_why(clusters: Clusters) -
         assert client.ask("POST", "/orders?what=milk").code == "not_deterministic"
         assert client.ask("GET", "/orders").body == b'["tea"]', "reads go on"
 
-    assert "writes are refused: The copies of the service differ after POST /tickets: body\n" in status(cluster)
+    told = cluster.cli("status").stdout
+    assert "writes are refused: The copies of the service differ after POST /tickets: body\n" in told
     (letter,) = letters(cluster)
     assert (letter["request"], letter["cause"], letter["differing"]) == ("POST /tickets", "differs", "body")
-    retried = deadletter(cluster, "retry", str(letter["index"]))
+    retried = cluster.cli("deadletter", "retry", str(letter["index"]))
     assert retried.returncode == 2
     assert f"`outlive deadletter drop {letter['index']}`" in retried.stderr
 
-    dropped = deadletter(cluster, "drop", str(letter["index"]))
+    dropped = cluster.cli("deadletter", "drop", str(letter["index"]))
     assert (dropped.returncode, dropped.stderr) == (0, f"{letter['index']}: dropped\n")
     cluster.settled()
     order(cluster, "milk")
@@ -117,11 +107,11 @@ def test_the_status_does_not_repeat_the_last_words_of_a_paused_replica(clusters:
     (letter,) = letters(cluster)
     cluster.command("r3", "pause")
 
-    assert deadletter(cluster, "drop", str(letter["index"])).returncode == 0
+    assert cluster.cli("deadletter", "drop", str(letter["index"])).returncode == 0
 
-    eventually(lambda: "writes are refused" not in status(cluster), 20, "the halt is over")
-    assert "paused" in status(cluster)
-    assert "dead letters" not in status(cluster)
+    eventually(lambda: "writes are refused" not in cluster.cli("status").stdout, 20, "the halt is over")
+    assert "paused" in cluster.cli("status").stdout
+    assert "dead letters" not in cluster.cli("status").stdout
 
 
 @pytest.mark.slow

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import json
-import shlex
 import shutil
 import subprocess
 import sys
@@ -249,8 +248,7 @@ def test_a_replica_whose_log_the_others_contradict_keeps_its_own_writes(clusters
     (tmp_path / "first" / "r3").rename(data / "r3")
     clusters.started.append(mixed := Cluster((*ITEMS, "items"), directory, *DIRECTORY))
     eventually(lambda: "most replicas have another log" in mixed.log(), 60, "r3 says why it stays away")
-    status = [sys.executable, "-m", "outlive", "status", "--data-dir", str(data)]
-    eventually(lambda: "r3 keeps ending" in subprocess.getoutput(shlex.join(status)), 30, "the status says so")
+    eventually(lambda: "r3 keeps ending" in mixed.cli("status").stdout, 30, "the status says so")
     mixed.process.terminate()
     mixed.process.wait(30)
     clusters.started.append(deploy := Cluster((*ITEMS, "other"), directory, *DIRECTORY))

@@ -80,6 +80,21 @@ def test_status_is_for_people_and_programs(counter: Cluster) -> None:
 
 
 @pytest.mark.slow
+def test_an_operator_can_look_and_stop_while_a_replica_is_paused(clusters: Clusters) -> None:
+    """Its row in the status lacks what the others have."""
+    counter = clusters.start("counter-node", "--snapshot", "http")
+    with PersistentClient(counter.urls()) as client:
+        client.write("/integer", add(1))
+    counter.settled()
+    counter.command("r3", "pause")
+    for words in ("status", "doctor", "deadletter list", "members list"):
+        done = counter.cli(*words.split())
+        assert done.stdout or done.returncode == 0, done.stderr
+        assert "Traceback" not in done.stderr
+    assert counter.stop_by_command().endswith(b"stopped\n")
+
+
+@pytest.mark.slow
 def test_kill_pause_and_resume_from_the_command_line(counter: Cluster) -> None:
     where = ("--data-dir", str(counter.data_dir))
     before = counter.replica("r3")

@@ -98,5 +98,4 @@ def ends_alone(cluster: Cluster) -> bool:
 def test_status_names_a_file_that_is_not_replicated(clusters: Clusters, project: Path) -> None:  # noqa: F811
     command = ["sh", "-c", r'exec 5>>$(printf "caf\351.db") && cd data && exec "$@"', "sh", *NOTES]
     cluster = clusters.start(command, "--files", "data", project=project)
-    status = [sys.executable, "-m", "outlive", "status", "--data-dir", str(cluster.data_dir)]
-    eventually(lambda: rb"caf\xe9.db" in subprocess.run(status, capture_output=True).stdout, 30, "it is named")
+    eventually(lambda: r"caf\xe9.db" in cluster.cli("status").stdout, 30, "it is named")

@@ -402,7 +402,7 @@ async def test_a_retry_that_was_refused_with_all_other_writes_can_be_repeated(de
     desk.mended = True
     desk.copy.majority.rulings.tell(Unrepeatable(ME, executed, HARMLESS.head, "the body"))
     status, refusal = await desk.ask(f"POST /deadletters/{index}/retry")
-    assert (status, f"mend the service, and run `outlive deadletter drop {executed}`" in str(refusal)) == (503, True)
+    assert (status, f"is mended, run `outlive deadletter drop {executed}`" in str(refusal)) == (503, True)
     await desk.ask(f"POST /deadletters/{executed}/drop")
     await until(lambda: desk.copy.recovery.ready and [*desk.copy.applier.sessions.letters] == [index])
     status, answer = await desk.ask(f"POST /deadletters/{index}/retry")

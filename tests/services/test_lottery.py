@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from tests.e2e.harness import Answer, Client, Cluster, PersistentClient, eventually, kill
-from tests.e2e.test_deadletters import deadletter, letters
+from tests.e2e.test_deadletters import letters
 from tests.services.harness import UVICORN, Services, rebuild, refused, states
 
 SNAPSHOTS = ("--snapshot", "http", "--snapshot-entries", "50")
@@ -151,8 +151,8 @@ def test_copies_with_a_later_snapshot_begin_before_the_request_like_the_others(
         lottery.kill("r2", "app")
         letter = eventually(partial(halting_letter, lottery, "body"), 60, "writes are refused")
         # To a restored copy, a file that has changed looks like state that its snapshot lacks.
-        assert "may lack state" in deadletter(lottery, "drop", str(letter["index"])).stderr
-        assert deadletter(lottery, "drop", "--force", str(letter["index"])).returncode == 0
+        assert "may lack state" in lottery.cli("deadletter", "drop", str(letter["index"])).stderr
+        assert lottery.cli("deadletter", "drop", "--force", str(letter["index"])).returncode == 0
         eventually(lambda: add(client, 99).status == 201, 60, "writes go on")
     lottery.settled()
     one, *others = states(lottery, "/numbers")
@@ -172,10 +172,10 @@ def test_a_loss_can_be_accepted_after_another_answer_to_the_same_request_was(
             for replica in lottery.status().replicas:
                 kill(replica.app_pid)
             letter = eventually(partial(halting_letter, lottery, differing), 60, f"writes are refused: {differing}")
-            dropped = deadletter(lottery, "drop", str(letter["index"]))
+            dropped = lottery.cli("deadletter", "drop", str(letter["index"]))
             if now == "closed":
                 assert "--force" in dropped.stderr
-                dropped = deadletter(lottery, "drop", str(letter["index"]), "--force")
+                dropped = lottery.cli("deadletter", "drop", str(letter["index"]), "--force")
             assert dropped.returncode == 0
             eventually(lambda: add(client, number).status == 201, 60, "writes go on")  # noqa: B023
     lottery.settled()
@@ -215,7 +215,7 @@ def test_copies_that_had_parted_are_equal_again_once_the_service_is_mended(servi
     program.write_text(program.read_text().replace("random.random()", "0.5"))
     lottery = services.start((*UVICORN, "lottery:app"), *SNAPSHOTS, "--keep-log", project=services.project())
     (letter,) = letters(lottery)
-    assert deadletter(lottery, "drop", str(letter["index"])).returncode == 0
+    assert lottery.cli("deadletter", "drop", str(letter["index"])).returncode == 0
     with PersistentClient(lottery.urls()) as client:
         eventually(lambda: add(client, 7).status == 201, 60, "this replica has heard of the drop, too")
     lottery.settled()  # the answer came from a majority, and the third copy may still replay

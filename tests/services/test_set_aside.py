@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from tests.e2e.harness import Client, Cluster, PersistentClient, eventually
-from tests.e2e.test_deadletters import deadletter, letters
+from tests.e2e.test_deadletters import letters
 from tests.services.harness import WRITES_PER_SECOND, Gap, Load, Services, comeback, node_modules, rebuild, states
 
 from outlive.replica.fatal_reads import HELD_BACK
@@ -110,8 +110,8 @@ def test_one_that_ends_the_service_after_its_answer_is_left_to_the_operator(serv
         ordering = [pool.submit(order, shop, mail) for mail in late]
         (letter,) = eventually(lambda: letters(shop), 120, "it is named")
         assert (letter["index"], letter["request"], letter["cause"]) == (guilty, "POST /orders", "ends later")
-        assert "undoes it at all copies" in deadletter(shop, "drop", str(guilty)).stderr
-        assert deadletter(shop, "drop", "--force", str(guilty)).returncode == 0
+        assert "undoes it at all copies" in shop.cli("deadletter", "drop", str(guilty)).stderr
+        assert shop.cli("deadletter", "drop", "--force", str(guilty)).returncode == 0
     for one in ordering:
         one.result()
     shop.settled()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from tests.e2e.harness import Cluster, PersistentClient, eventually
-from tests.e2e.test_deadletters import deadletter, letters
+from tests.e2e.test_deadletters import letters
 from tests.services.harness import Services, states
 
 
@@ -60,11 +60,11 @@ def test_copies_are_equal_once_an_operator_has_writes_go_on(services: Services, 
         prices.unlink()
         shop.kill("r1", "app")
         index = refused_because_of(shop, "POST /receipts")
-        assert deadletter(shop, "drop", index).returncode == 0
+        assert shop.cli("deadletter", "drop", index).returncode == 0
         eventually(lambda: "copies still differ" in shop.log(), 60, "they are rebuilt, and differ")
         assert refused_because_of(shop, "POST /receipts") == index
         prices.write_text("summer")
-        assert deadletter(shop, "drop", index).returncode == 0
+        assert shop.cli("deadletter", "drop", index).returncode == 0
         eventually(lambda: sell(client, "milk") == 201, 60, "writes go on")
     shop.settled()
     truth = ["tea as in summer", "milk as in summer"]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import signal
-import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -179,8 +178,7 @@ def test_several_workers_are_warned_of(services: Services) -> None:
     command = (sys.executable, "-m", "uvicorn", "--workers", "2", "--port", "{port}", "bank:app")
     bank = services.start(command, project=services.project("bank.py"))
     eventually(lambda: "the service has several workers" in bank.log(), 5, "the log says so")
-    status = [sys.executable, "-m", "outlive", "status", "--data-dir", str(bank.data_dir)]
-    eventually(lambda: b"several workers" in subprocess.run(status, capture_output=True).stdout, 20, "status says so")
+    eventually(lambda: "several workers" in bank.cli("status").stdout, 20, "status says so")
 
 
 def test_a_service_that_other_machines_may_reach_is_warned_of(services: Services) -> None:
@@ -194,8 +192,7 @@ def test_files_above_the_working_directory_are_warned_of(services: Services) -> 
     """No rebuild resets them, so a replay would write there a second time."""
     command = ("sh", "-c", f"mkdir -p ../uploads && exec {sys.executable} -m http.server $PORT")
     run = services.start(command, project=services.project("bank.py"))
-    status = [sys.executable, "-m", "outlive", "status", "--data-dir", str(run.data_dir)]
-    assert b"r1/uploads in the data directory" in subprocess.run(status, capture_output=True).stdout
+    assert "r1/uploads in the data directory" in run.cli("status").stdout
     assert foreign_files(run.data_dir / "r2") == ["uploads"]
 
 

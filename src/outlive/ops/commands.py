@@ -329,7 +329,7 @@ def _warn_before_deploy(directory: RunDirectory, rows: list[view.Row]) -> None:
     """Say if there is no sound last snapshot, or the operator would learn it only when a deploy is refused."""
     cluster, last = directory.known_cluster(), max((row["confirmed"] for row in rows), default=0)
     replicas = directory.stopped(cluster) if last and cluster else []
-    if any(row["blocking_letter"] for row in rows):
+    if any(row.get("blocking_letter") for row in rows):
         print(f"warning: {HALTED_AT_STOP}", file=sys.stderr)
     elif behind := [replica.name for replica in replicas if all(one.index < last for one in replica.held())]:
         print(f"warning: {NO_LAST_SNAPSHOT % ', '.join(behind)}", file=sys.stderr)

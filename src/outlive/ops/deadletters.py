@@ -213,7 +213,8 @@ class DeadLetters:
         while reply.replayed and self._is_halted(reply):  # that key would get the same refusal for ever
             reply = await self._submit(kept, reply.index)
         if self._is_halted(reply) and (halt := self._applier.sessions.halt) is not None:
-            hint = f"mend the service, and run `outlive deadletter drop {halt.index}`"  # clients are told to retry
+            # Not the halt's own hint, which tells clients to retry.
+            hint = f"once the service is mended, run `outlive deadletter drop {halt.index}`"
             hint = LACKS_STATE_HINT if self._rulings.halts.snapshots_suspected else hint
             return problem(503, "not_deterministic", f"All writes are refused. {halt.why}", hint)
         if not reply.index:
