@@ -218,10 +218,21 @@ async def test_a_proven_snapshot_that_was_undone_is_not_kept(
 
 @pytest.mark.parametrize("unable", [2, 3])
 async def test_one_that_can_hold_no_drill_keeps_nobodys_log_for_ever(cluster: Cluster, unable: int) -> None:
-    cluster.members[unable - 1].drill._ready = lambda: False  # its service does not come up, or its disk is full
+    cluster.members[unable - 1].drill._ready = lambda: False  # its service does not come up
     while not all(cluster.begins()) and len(cluster.log) < 8 * (limits.DRILL_CHECKPOINTS + 1) * DISTANCE:
         await cluster.goes_on(DISTANCE)
     await until(lambda: all(cluster.begins()))
+
+
+@pytest.mark.parametrize("full", [2, 3])
+async def test_no_drill_falls_to_a_replica_with_a_full_disk(cluster: Cluster, full: int) -> None:
+    """It would decline, and every log would grow until the next draw."""
+    cluster.members[0].copy.ordering.leads = False  # the others here never know who leads
+    cluster.members[full - 1].copy.ordering.writable = False
+    await until(lambda: all(one.copy.transfer.full() for one in cluster.members if one.copy.me != full))
+    for missed in range(8):
+        (drawn,) = [one.copy.me for one in cluster.members if one.drill._is_our_turn(missed)]
+        assert drawn != full
 
 
 async def test_without_peers_its_own_next_snapshot_will_do(alone: Cluster) -> None:

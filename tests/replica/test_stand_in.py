@@ -28,6 +28,13 @@ async def test_nothing_is_executed_between_two_snapshots_of_one_index(drilled: D
     assert drilled.process.lives == [[], []]
 
 
+async def test_a_snapshot_from_before_the_first_write_is_restored_too(drilled: Drilled) -> None:
+    """A copy that has not even started is at index 0 as well."""
+    start = drilled.snapshot(0, [1])
+    replay = await drilled.stand_in(drilled.work).carry_on(start)
+    assert b"".join(replay.state.service()) == b'{"notes": [1]}'
+
+
 async def test_a_replay_that_is_over_writes_nothing_more(drilled: Drilled, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "ANSWERS_BEAT_SECONDS", 0)
     monkeypatch.setattr(limits, "ANSWERS_SYNC_SECONDS", 0)

@@ -47,7 +47,8 @@ _BEFORE_A_PORT = "|".join(
 _BEFORE_AN_ARGUMENT = r"(?:^|[ \0])(?!-)[^ \0]+[ \0]"
 """A word that is no option, as in `http.server 3000`. In a variable that shows nothing: `RETRY_MS=1000 3000`."""
 _BEFORE_A_PATH = r"(?<![\w.])(?:-\w+|//localhost)?"
-"""A path starts here, also after a short option. `/data/app` is no part of `/srv/data/app.py` or `./data/app.py`."""
+"""A path starts here, also after a short option. `/data/app` is no part of `/srv/data/app.py` or `./data/app.py`.
+Anything may follow it: the stand-in needs its own `{dir}.db` or `{dir}2` too."""
 
 
 def why_not(config: SidecarConfig) -> str:

@@ -6,6 +6,9 @@ It finds the stand-in's settings in HOME, and leaves a report there. What it fin
     drill         two snapshots, and the log from the first on
     read-back     a snapshot, and what the service gave back after it was restored from that
     cross-check   all snapshots of a replica that does not run; it reads that replica's own log
+
+For a drill at r1, `work` is `r1/data/drill/work`. So `work.parents[1]` holds the replica's log, and `work.parents[2]`
+the living copy's `app` and `place`.
 """
 
 from __future__ import annotations
@@ -124,6 +127,8 @@ def living_path(living: Path, data: Iterable[bytes]) -> str:
     """Return a directory of the living copy that `data` names, if one is. A stand-in would write there.
 
     That matters on hosts, where all copies have the same path. In a run each has its own, so none may store one.
+    Any mention counts, also inside a longer word: binary formats put nothing between two values. A false alarm keeps
+    the log, but a path that is missed would have the stand-in change the living copy's files.
     """
     if (living.parent / CLUSTER_NAME).exists():
         return ""

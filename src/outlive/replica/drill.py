@@ -12,9 +12,9 @@ equal. It takes place in a process of its own; here is decided when, and what fo
 Which replica it falls to is drawn, with the last proven snapshot as the seed, so that they agree without a word. Where
 two think that it is theirs, only time is lost. Where there can be no drills, every snapshot counts as proven.
 
-No drill falls to the leader while it hears a peer, nor to a replica with a full disk. Their copies are checked
-only as the peer. As a rule the peer is whoever offers a snapshot first, so one that is always second would never be
-checked. Therefore a drill waits for a peer that is overdue (`_overdue`).
+No drill falls to a replica with a full disk, nor to the leader while it hears a peer with room. Their copies are
+checked only as the peer. As a rule the peer is whoever offers a snapshot first, so one that is always second would
+never be checked. Therefore a drill waits for a peer that is overdue (`_overdue`).
 """
 
 from __future__ import annotations
@@ -197,16 +197,14 @@ class Drill:
         return self._is_our_turn(late_by // limits.DRILL_CHECKPOINTS)
 
     def _is_our_turn(self, missed: int) -> bool:
-        """Say whether it falls to this replica; to the leader only if it is alone.
+        """Say whether it falls to this replica; to the leader only if no other one can hold it.
 
         If nothing comes of it until the next one would be due, that one was `missed`, and it may fall to another.
         """
-        live, leader = self._transfer.live(), self._ordering.status().leader
-        able = [
-            member
-            for member in self._ordering.membership.members
-            if (member == self._me or member in live) and f"r{member}" != leader
-        ]
+        leader, with_room = self._ordering.status().leader, {*self._transfer.live()} - self._transfer.full()
+        if self._ordering.writable:
+            with_room.add(self._me)
+        able = [one for one in self._ordering.membership.members if one in with_room and f"r{one}" != leader]
         return not able or random.Random(f"{self._store.proven_slot} {missed}").choice(able) == self._me
 
     async def _pair(self, last: Slot, overdue: ReplicaId | None) -> tuple[Snapshot, Snapshot, ReplicaId]:

@@ -156,7 +156,7 @@ class Majority:
     ) -> None:
         self.on_rebuild: Callable[[Trouble], None] = lambda trouble: None
         self.on_set_aside: Callable[[], None] = lambda: None
-        """Told of each ruling, so that the pause before the service's next start begins anew."""
+        """Told whenever `Rulings.on_ruled` is, so that the pause before the service's next start begins anew."""
         self.on_agreed: Callable[[], None] = lambda: None
         """Told that more may leave."""
         self.on_drop_unproven: Callable[[Index, Index], None] = lambda first, last: None

@@ -72,18 +72,18 @@ class Rebuilds:
         """
         if not self.pause:  # it has not had to wait yet
             self._failing_since = now
-        why, counts = trouble.why, trouble.blame == "copy"
+        why, is_to_blame = trouble.why, trouble.blame == "copy"
         if trouble.transient and self.pause < limits.LOADING_SECONDS_MAX:
             self._wait_longer(now)
-            why += (UNLESS if counts else "") + ("" if self._majority.loading.says_when_loaded else LOADING)
-        elif counts and self._is_one_too_many(trouble):
+            why += (UNLESS if is_to_blame else "") + ("" if self._majority.loading.says_when_loaded else LOADING)
+        elif is_to_blame and self._is_one_too_many(trouble):
             if trouble.parts and (trouble.at, trouble.parts) == (self._last.at, self._last.parts):
                 self._repeated_at = trouble.at
             why = f"{why}; {EARLIER_START}" if self._goes_back(trouble) else self._give_up(trouble)
         else:
-            self._in_a_row += counts
+            self._in_a_row += 1 if is_to_blame else 0
             self._majority.loading.had_time |= trouble.transient  # no service loads for this long
-        if counts:
+        if is_to_blame:
             self._last = trouble
         return f"{trouble.command}{ANSWERED_OTHERWISE if trouble.status_on_record else ''}: {why}"
 

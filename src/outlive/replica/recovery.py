@@ -221,7 +221,8 @@ class Recovery:
 
         `differing` is fed by `_on_difference`: see "A copy that differs" in ARCHITECTURE.md.
         `failing` acts in its own task, so what it has done stands even if an earlier row holds too.
-        `Failures._distrust_index` has the two exceptions to that distrust. The other tasks end only by raising.
+        `Failures._distrust_index` has the two exceptions to that distrust.
+        `watching`, `refusing` and the recheck end only by raising.
         Nothing is awaited between `_why_not_replay` and here, or a trouble of the new service could be thrown away with
         those of the old one.
         """

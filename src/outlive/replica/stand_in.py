@@ -8,7 +8,7 @@ It differs from a living copy in this:
     it has no peers         it is held only to its own earlier answers. A 503 soon after its start still has it rebuilt
     nothing gets agreed     so a command that fails its trial is never set aside, and the stand-in is given up
     it waits at the end     and at each restart, as for a checkpoint (`_stop_at`)
-    it has its own limits   `ops/stand_in.py` sets four `limits` for its process; no step has less time than usual
+    it has its own limits   `ops/stand_in.py` sets four `limits` for its process, and a caller may limit the whole job
 
 It all belongs in a process of its own, beside which nobody waits.
 """
@@ -275,10 +275,10 @@ class StandIn:
         running = asyncio.create_task(recovery.run())
         try:
             for stop in restarts:
-                await self._arrival(stop, applier, restorer, running)
+                await self._arrival(stop, applier, recovery, restorer, running)
                 applier.holds = int(stop == end)  # from a snapshot of the end it would go on past that
                 await self._restart(store, applier, recovery.starter, last)
-            await self._arrival(end, applier, restorer, running)
+            await self._arrival(end, applier, recovery, restorer, running)
             outcomes = failures | applier.sessions.outcomes()  # now, for a read may end the service
             apart = SnapshotStore(room / "end", last.manifest.cluster)  # `store` would drop it for those of restarts
             state = await asyncio.to_thread(take_state, self._driver, apart, start or last)
@@ -303,12 +303,17 @@ class StandIn:
         while applier.stretch == stretch:
             await asyncio.sleep(limits.TICK_SECONDS)
 
-    async def _arrival(self, end: Index, applier: Applier, restorer: Restorer, running: asyncio.Task[None]) -> None:
-        """Return once all up to `end` is executed; raise what stands in the way."""
+    async def _arrival(
+        self, end: Index, applier: Applier, recovery: Recovery, restorer: Restorer, running: asyncio.Task[None]
+    ) -> None:
+        """Return once all up to `end` is executed; raise what stands in the way.
+
+        A copy that has not started yet is at index 0 too, and one that differs is about to be rebuilt.
+        """
         loop = asyncio.get_running_loop()
         furthest, since = applier.applied, loop.time()
         service, restarts = self._service, self._service.restarts
-        while applier.applied < end or applier.majority.agreement.differs:  # one that differs is about to be rebuilt
+        while applier.applied < end or recovery.state == "starting" or applier.majority.agreement.differs:
             if service.why_not_up and service.restarts - restarts > STARTS_MAX:
                 raise Misbehaviour(f"a second copy of the service does not come up: {service.why_not_up}")
             if running.done():

@@ -11,7 +11,7 @@ all try it, and none waits for its turn.
 What moves a command at one copy:
 
     it is        and                                       so it becomes    kept in
-    anything     the service fails at it (`failed`)        a suspect        `_suspects`
+    not agreed   the service fails at it (`failed`)        a suspect        `_suspects`
     a suspect    the rebuilt copy comes to it (`let_in`)   held             `_held`
     held         the copy has rested, and it is its turn   on trial         `_trying`
     on trial     the service fails again                   reported         `_mine`
