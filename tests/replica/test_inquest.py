@@ -349,12 +349,14 @@ async def test_a_service_that_ends_after_so_many_requests_has_no_command_blamed(
         assert copy.majority.rulings.fatal is None
 
 
-@pytest.mark.parametrize("fault", ["hangs", "ends"])
+@pytest.mark.parametrize(("status", "fault"), [(503, "hangs"), (503, "ends"), (500, "hangs")])
 @pytest.mark.parametrize(("times", "executed"), [(1, [b"1", b"2", b"3"]), (99, [b"1", b"3"])])
-async def test_a_command_that_got_503_is_left_out_if_a_replay_twice_gets_no_answer(
-    fault: str, times: int, executed: list[bytes]
+async def test_a_command_that_had_failed_is_left_out_if_a_replay_twice_gets_no_answer(
+    status: int, fault: str, times: int, executed: list[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The service was too busy to look at it. Once may be a kill."""
+    """The service did not get as far as its fault at first. Once may be a kill."""
+    if status != 503:  # only that one gets no more time in a replay
+        monkeypatch.setattr(limits, "ANSWERED_CALL_FACTOR", 1)
     copy = Copy(call_seconds=1.0)
 
     async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
@@ -363,7 +365,7 @@ async def test_a_command_that_got_503_is_left_out_if_a_replay_twice_gets_no_answ
                 end_later(copy, 0)
             await hang(request, writer)
         else:
-            writer.write(http(b"", 503 if request.body == b"2" else 200))
+            writer.write(http(b"", status if request.body == b"2" else 200))
 
     copy.tiny.answer = answer
     copy.deliver(1, 2, 3)

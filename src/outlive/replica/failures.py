@@ -6,7 +6,7 @@ had just that call. In all other cases `recovery` rebuilds the copy, and here is
     the command at the service   who looks into it
     is not agreed yet            `suspects`: it gets a trial
     is agreed                    `inquest` if the service has ended; `omissions` if the command had got 503, or
-                                 another 5xx and is cut off now
+                                 another 5xx and hangs or is cut off now
     there is none                `inquest` if the service has ended or takes no connection; nobody if it only hangs
 
 A `contract` service may have stored the command before it failed. So `starter` first asks the next one for its index.
@@ -35,7 +35,7 @@ from outlive.types import Index, Outcome
 log = structlog.get_logger(room="replica")
 
 HANG_HINT = "if that lasts, mend what the service waits for, or give it a timeout and run it with --keep-log"
-HINT_AFTER_503 = "that was with 503, so it is left out if this goes on"
+HINT_AFTER_5XX = "that was with %d, so it is left out if this goes on"
 HINT_IN_A_SCAN = "command %d had failed then, and went otherwise in this replay; nothing is to be done"
 READS_HINT = 'a read may have held the service up: look for "a read got no answer" in the log'
 
@@ -123,7 +123,7 @@ class Failures:
         No command gets ENDLESS: a stream of events in answer to one is SILENT.
         A SILENT call makes no suspect if the service had missed its signs of life before.
         The call may also be a read that a `contract` service leaves unanswered. Then no command is at the service.
-        An agreed 503 that gets no answer twice in a row is left out: see `_agreed_got_no_answer`.
+        An agreed 5xx that gets no answer twice in a row may be left out: see `_failure_to_stand_by`.
         """
         while True:
             failed = await self._failed.get()
@@ -212,7 +212,7 @@ class Failures:
 
         A stream, or a call that was given up, may still hold a lock that only some commands take. So all since the
         service's start counts. In a replay that holds only for reads, or clients that reconnect their streams could
-        keep a 503 from ever being left out.
+        keep a 5xx from ever being left out.
         """
         since = max(self._lane.heard_at, self._began_at)
         in_replay = self._applier.current_index <= self._majority.agreement.agreed
@@ -237,8 +237,8 @@ class Failures:
             return why
         if agreement.scanning:
             hint = HINT_IN_A_SCAN % agreement.scanning[0].at
-        elif agreement.said_503(index):
-            hint = HINT_AFTER_503
+        elif status := self._failure_to_stand_by(index, "silent"):
+            hint = HINT_AFTER_5XX % status
         return f"{why} to {request_line(command.head)}, command {index}, which was answered before: {hint}"
 
     def _distrust_index(self, *, was_cut_off: bool = False) -> None:
@@ -264,11 +264,12 @@ class Failures:
             return
         first, last = self._applier.current_index, self._applier.last_sent
         self._applier.stop()
-        if first < last or self._majority.agreement.said_503(first):
+        status = self._failure_to_stand_by(first, cause)
+        if first < last or status:
             # Any of them may be to blame. Sent together again, each innocent one could cost another rebuild.
             self._applier.alone_until = max(self._applier.alone_until, last)
         if first <= self._majority.agreement.agreed:
-            self._agreed_got_no_answer(first, last, undisturbed=undisturbed)
+            self._agreed_got_no_answer(first, status if first == last and undisturbed else 0)
         elif self._majority.loading.has_served:  # else its snapshot or its start may make it end at any request
             self._reset_penalties()
         self._look_into(Interrupted(first, last, cause, undisturbed))
@@ -279,16 +280,27 @@ class Failures:
         else:
             self._majority.suspects.failed(calls.first, calls.cause, undisturbed=calls.undisturbed, tried=calls.tried)
 
-    def _agreed_got_no_answer(self, first: Index, last: Index, *, undisturbed: bool) -> None:
-        """No ruling sets aside what is agreed. But one that got 503 is left out, once it is seen to be the cause.
+    def _failure_to_stand_by(self, index: Index, cause: Cause) -> int:
+        """Return the status on record if the command is to be left out for getting no answer, or else 0.
+
+        After a 503 it is for any cause. After another 5xx only for a hang: if it ends the service, the inquest gives
+        the operator a letter to drop, but a hang would stop every replay for good.
+        """
+        agreement = self._majority.agreement
+        if agreement.said_503(index):
+            return 503
+        return agreement.server_errors(index, index).get(index, 0) if cause == "silent" else 0
+
+    def _agreed_got_no_answer(self, index: Index, failure: int) -> None:
+        """No ruling sets aside what is agreed. But a `failure` is left out, once the command is seen to be the cause.
 
         For that it has to be alone at the service, which the next replay sees to.
         """
         agreement = self._majority.agreement
         if agreement.scanning:
             self._reset_penalties()
-        elif first == last and agreement.said_503(first) and undisturbed:
-            agreement.omissions.note_no_answer(first, 503)
+        elif failure:
+            agreement.omissions.note_no_answer(index, failure)
             self._reset_penalties()
 
 
