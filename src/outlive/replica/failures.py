@@ -35,7 +35,7 @@ from outlive.types import Index, Outcome
 log = structlog.get_logger(room="replica")
 
 HANG_HINT = "if that lasts, mend what the service waits for, or give it a timeout and run it with --keep-log"
-HINT_AFTER_5XX = "that was with %d, so it is left out if this goes on"
+HINT_AFTER_5XX = "; it had got %d, so it is left out once it has hung twice with nothing else at the service"
 HINT_IN_A_SCAN = "command %d had failed then, and went otherwise in this replay; nothing is to be done"
 READS_HINT = 'a read may have held the service up: look for "a read got no answer" in the log'
 
@@ -238,7 +238,7 @@ class Failures:
         if agreement.scanning:
             hint = HINT_IN_A_SCAN % agreement.scanning[0].at
         elif status := self._failure_to_stand_by(index, "silent"):
-            hint = HINT_AFTER_5XX % status
+            hint += HINT_AFTER_5XX % status
         return f"{why} to {request_line(command.head)}, command {index}, which was answered before: {hint}"
 
     def _distrust_index(self, *, was_cut_off: bool = False) -> None:
@@ -269,7 +269,7 @@ class Failures:
             # Any of them may be to blame. Sent together again, each innocent one could cost another rebuild.
             self._applier.alone_until = max(self._applier.alone_until, last)
         if first <= self._majority.agreement.agreed:
-            self._agreed_got_no_answer(first, status if first == last and undisturbed else 0)
+            self._agreed_got_no_answer(first, status, was_alone=first == last and undisturbed)
         elif self._majority.loading.has_served:  # else its snapshot or its start may make it end at any request
             self._reset_penalties()
         self._look_into(Interrupted(first, last, cause, undisturbed))
@@ -291,7 +291,7 @@ class Failures:
             return 503
         return agreement.server_errors(index, index).get(index, 0) if cause == "silent" else 0
 
-    def _agreed_got_no_answer(self, index: Index, failure: int) -> None:
+    def _agreed_got_no_answer(self, index: Index, failure: int, *, was_alone: bool) -> None:
         """No ruling sets aside what is agreed. But a `failure` is left out, once the command is seen to be the cause.
 
         For that it has to be alone at the service, which the next replay sees to.
@@ -299,7 +299,7 @@ class Failures:
         agreement = self._majority.agreement
         if agreement.scanning:
             self._reset_penalties()
-        elif failure:
+        elif failure and was_alone:
             agreement.omissions.note_no_answer(index, failure)
             self._reset_penalties()
 

@@ -13,7 +13,10 @@ Not all of them can be left out at once, for one failure may have come of anothe
     9  anything       503                             200             left out
 
 Had 8 been left out together with 7, this copy would lack the counted try. So only 7 is, and 8 is judged by the next
-replay. 9 need not wait, since a 503 seldom comes of another command. `choose` has the whole rule.
+replay. 9 need not wait, since a 503 seldom comes of another command. `choose` has that rule.
+
+A 5xx that gets no answer at all in two replays is left out too. `failures` says when that counts (`note_no_answer`).
+A replay ends at such a command, so each one costs two replays of its own.
 
 So a failure that is answered alike keeps its effect. One that is left out does not, whatever its status, and nothing
 here can tell whether it had one. That is why the operator is warned (`Majority.first_left_out`).
@@ -40,7 +43,8 @@ log = structlog.get_logger(room="replica")
 
 LEFT_OUT = "a command that had failed is left out here: what it changed before it failed is missing"
 ONE_BY_ONE_MAX = 3
-"""So many failures after a snapshot get a replay each. A locked database fails hundreds, so the rest share one."""
+"""So many failures after a snapshot get a replay each. A locked database fails hundreds, so the rest that a replay
+finds share one."""
 
 
 def choose(found: Mapping[Index, int], left_out: Iterable[int]) -> set[Index]:
