@@ -110,6 +110,14 @@ def test_a_path_that_only_contains_that_of_the_living_copy_is_left_alone(tmp_pat
     assert drill.stand_in_config(on_host(tmp_path, word), Path("/data/drill")).app.command == ["app", word]
 
 
+@pytest.mark.parametrize("state_dir", ["/srv/shop-data", "/srv/shop/data"])
+def test_a_state_directory_whose_name_starts_like_the_place_is_told_apart(tmp_path: Path, state_dir: str) -> None:
+    """The stand-in would write where its driver does not look, and that would stop all writes."""
+    app = AppConfig("127.0.0.1:3001", command=["app", state_dir], place="/srv/shop", state_dir=state_dir)
+    told = drill.stand_in_config(config(tmp_path, app=app), tmp_path / "drill").app
+    assert told.command == ["app", told.state_dir]
+
+
 @pytest.mark.parametrize("port", [8000, 9001, 7102])
 def test_a_stand_in_may_get_a_port_of_the_stopped_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, port: int

@@ -63,6 +63,16 @@ def test_what_the_service_changed_is_known(tmp_path: Path, project: Path) -> Non
     assert Place(state_dir=tmp_path).strays() == []
 
 
+@pytest.mark.parametrize("state_dir", ["app", "place/var/data"])
+def test_without_a_template_all_is_a_stray_but_for_the_state(tmp_path: Path, state_dir: str) -> None:
+    place = Place(tmp_path / "place", None, tmp_path / state_dir)
+    place.prepare()
+    (tmp_path / state_dir / "kept.db").touch()
+    assert place.strays() == []
+    (tmp_path / "place" / "lost.db").touch()
+    assert place.strays() == ["lost.db"]
+
+
 def test_the_cache_among_the_links_to_nodes_libraries_is_no_state(tmp_path: Path, project: Path) -> None:
     (project / "node_modules").mkdir()
     place = Place(tmp_path / "place", project)

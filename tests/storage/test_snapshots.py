@@ -181,6 +181,14 @@ def test_what_was_set_aside_is_never_used_again_and_only_one_is_kept(store: Snap
     assert SnapshotStore(tmp_path, CLUSTER).held == ()
 
 
+def test_what_is_set_aside_twice_is_still_there_to_look_at(store: SnapshotStore, tmp_path: Path) -> None:
+    """A ban may come while a thread finds it damaged."""
+    snapshot = made(store, 1)
+    for why in ("damaged", "banned"):
+        store.quarantine(snapshot, why)
+    assert len(files(tmp_path, DAMAGED)) == 1
+
+
 def test_a_snapshot_that_was_taken_away_counts_as_damaged(store: SnapshotStore) -> None:
     made(store, 1)
     made(store, 2).path.unlink()

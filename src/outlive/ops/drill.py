@@ -172,7 +172,8 @@ def stand_in_config(config: SidecarConfig, home: Path, job: Job = "drill") -> Si
 def _moving(before: str, port: int, places: dict[str, str]) -> Callable[[Sequence[str]], list[str]]:
     """Return what has words lead to a stand-in: by its `places`, and by `{port}` for a `port` that follows `before`."""
     own_port = re.compile(rf"({before}){port}(?![\w.-])")
-    own_path = re.compile(f"({_BEFORE_A_PATH})({'|'.join(map(re.escape, places))})")
+    longest_first = "|".join(map(re.escape, sorted(places, key=len, reverse=True)))  # /srv/shop-data before /srv/shop
+    own_path = re.compile(f"({_BEFORE_A_PATH})({longest_first})")
 
     def moved(words: Sequence[str]) -> list[str]:
         text = own_path.sub(lambda found: found[1] + places[found[2]], "\0".join(words))

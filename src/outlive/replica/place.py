@@ -52,11 +52,19 @@ class Place(NamedTuple):
 
     def strays(self) -> list[str]:
         """Name the files and directories that the service changed in its working directory, caches left out."""
-        if self.directory is None or self.template is None:
+        if self.directory is None:
             return []
-        before, now = _files(self.template), _files(self.directory)
+        now = _files(self.directory)
+        if self.template is None:
+            return sorted(name for name in now if not self._is_of_state_dir(self.directory / name))
+        before = _files(self.template)
         changed = {name for name in before.keys() | now.keys() if before.get(name) != now.get(name)}
         return sorted([*changed, *_rewritten(now.keys() - changed, self.directory, self.template)])
+
+    def _is_of_state_dir(self, path: Path) -> bool:
+        """Say whether a path is in the state directory, or leads there: that may lie in the working directory."""
+        state = self.state_dir
+        return state is not None and (path.is_relative_to(state) or state.is_relative_to(path))
 
 
 def _rewritten(names: Iterable[str], directory: Path, template: Path) -> Iterator[str]:

@@ -332,7 +332,10 @@ class StandIn:
 
 
 def _stop_at(applier: Applier, stops: Sequence[Index], *, is_there: bool) -> None:
-    """Have the applier wait at each stop, as for a checkpoint that nobody takes. `until` is the inquest's to set."""
+    """Have the applier wait at each stop, as for a checkpoint that nobody takes. `until` is the inquest's to set.
+
+    Where `due` says so, the applier calls `on_quiet`, and stands still until a `resume` that never comes.
+    """
     applier.due = lambda before, after: any(before.commands < stop <= after.commands for stop in stops)
     applier.on_quiet = lambda stretch: None
     applier.holds = int(is_there)  # no checkpoint is due where it starts

@@ -483,10 +483,11 @@ class SnapshotStore:
         log.error("snapshot put aside", file=str(snapshot.path), why=why)
         with self._lock:
             self._held = tuple(other for other in self._held if other is not snapshot)
-        for older in self._directory.glob(f"*{DAMAGED}"):
+        aside = self._directory / snapshot.name(DAMAGED)
+        for older in {*self._directory.glob(f"*{DAMAGED}")} - {aside}:
             older.unlink(missing_ok=True)
-        if snapshot.path.exists():
-            snapshot.path.rename(self._directory / snapshot.name(DAMAGED))
+        with contextlib.suppress(FileNotFoundError):  # it was taken away, or another thread has put it aside
+            snapshot.path.rename(aside)
 
     def ban(self, first: Index, last: Index) -> None:
         """Never use the snapshots from `first` to `last` again: what they hold was undone, or differs among copies."""
