@@ -53,7 +53,7 @@ log = structlog.get_logger(room="ops")
 
 _REBUILT = (
     "dropped, if the copies answer alike when they are rebuilt; they may then hold other values than clients were told,"
-    " and only a drill compares what they store, which needs snapshots"
+    " and what they store is compared only by a later drill, if snapshots are on"
 )
 
 
