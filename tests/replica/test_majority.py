@@ -112,6 +112,15 @@ async def test_a_failure_while_it_loads_does_not_cost_a_copy_the_vote_that_it_ow
     assert not three.views[ONE].suspects.awaits_ruling(1)
 
 
+async def test_a_late_503_for_a_vote_that_is_owed_is_not_put_down_to_the_start(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "WARM_UP_SECONDS", 0.0)
+    three = Three(tmp_path, 1)
+    await with_other_fields(three, {ONE: Outcome(200, b"", b"")}, {ONE: Outcome(503, b"", b"")})
+    assert [trouble.why for trouble in three.troubles[ONE]] == ["503 where it may have succeeded"]
+
+
 async def test_a_copy_that_can_not_give_its_old_answer_under_other_fields_waits_for_a_ruling(tmp_path: Path) -> None:
     """It has no vote, so nobody sees a split, and there would be no letter to drop."""
     three = Three(tmp_path, 1)

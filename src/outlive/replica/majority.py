@@ -299,7 +299,7 @@ class Majority:
         elif outcome.status >= 500 and self.loading.may_explain(
             index, digest, in_doubt=self._is_in_doubt(index, digest)
         ):
-            self._withhold(index, outcome.status)
+            self._withhold(index, outcome.status, digest)
         else:
             self._warn_of_possible_loss(index, command, outcome, digest)
             self._vote(index, digest, more=more)
@@ -346,10 +346,10 @@ class Majority:
         if len(self._open) < limits.ANSWERS_OPEN_MAX:
             self._open.append(answered)
 
-    def _withhold(self, index: Index, status: int) -> None:
+    def _withhold(self, index: Index, status: int, digest: bytes) -> None:
         """Tell nobody of a 5xx that may come of loading, and have the copy rebuilt."""
         self.agreement.withhold(index)
-        when = "where it may have succeeded" if self.agreement.may_have_forgotten(index) else "soon after the start"
+        when = "where it may have succeeded" if self._is_in_doubt(index, digest) else "soon after the start"
         when = "where it had succeeded" if self.agreement.is_given_up(index) else when
         self.on_rebuild(Trouble(index, f"{status} {when}", transient=True, status=status))
 
