@@ -4,7 +4,7 @@ Each copy is held to its own ledger. A ledger that lost answers, or holds others
 unnoticed: what is agreed is not told again. So replicas also tell each other the digest that chains all commands and
 answers of their copy (`apply.extend_digest`), which snapshots carry along. One comparison covers everything before it.
 
-    a peer has another digest at the same index     it is named in the log and in the status
+    a peer has another digest at the same index     it is named in the log, and counted in the status
     a majority has that digest                      this replica ends, and keeps its data for the operator
 
 Nothing is compared where copies are known to differ: `rulings` deal with that.
