@@ -110,3 +110,15 @@ async def test_a_log_that_nothing_trims_is_warned_of_as_it_grows(
             one.look()
     assert [line["entries"] for line in logs] == [200, 400, 200]
     assert ordering.base.slot == 0
+
+
+def test_a_long_log_without_snapshots_is_not_blamed_on_checkpoints(
+    ordering: MemoryOrdering, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "LOG_ENTRIES_WARN", 1)
+    with capture_logs() as logs:
+        Trimmer(ordering, None, lambda: 0, dict).look()
+        Trimmer(ordering, SnapshotStore(tmp_path, CLUSTER), lambda: 0, dict).look()
+    without, with_snapshots = (line["hint"] for line in logs)
+    assert "--snapshot" in without
+    assert "checkpoints" in with_snapshots

@@ -28,6 +28,8 @@ from outlive.types import ReplicaId, Slot
 
 log = structlog.get_logger(room="replica")
 
+NO_SNAPSHOTS_HINT = "without --snapshot it grows by all that clients send, and only answers are compared, not states"
+
 
 def trim_point(own: Sequence[Slot], live: Iterable[Slot], proven: Container[Slot]) -> Slot:
     """Return the slot up to which the log may go; 0 for nothing of it.
@@ -67,8 +69,7 @@ class Trimmer:
     async def run(self) -> None:
         """Look for ever; ends by being cancelled."""
         if self._store is None:
-            hint = "without --snapshot it grows by all that clients send, and only answers are compared, not states"
-            log.warning("log is never trimmed", hint=hint)
+            log.warning("log is never trimmed", hint=NO_SNAPSHOTS_HINT)
         while True:
             self.look()
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
@@ -92,6 +93,5 @@ class Trimmer:
             self._warn_at = limits.LOG_ENTRIES_WARN  # it may have been long before a trim
         elif entries >= self._warn_at:
             self._warn_at = 2 * entries
-            log.warning(
-                "log is long", entries=entries, hint="see why checkpoints or restore drills fail, here or at a member"
-            )
+            hint = "see why checkpoints or restore drills fail, here or at a member"
+            log.warning("log is long", entries=entries, hint=NO_SNAPSHOTS_HINT if self._store is None else hint)
