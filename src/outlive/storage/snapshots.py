@@ -7,7 +7,7 @@ manifest vouches for the whole, and names it among replicas.
     DIRECTORY/<slot>-<hash>.snapshot    whole
     DIRECTORY/<slot>-<hash>.partial     being fetched: of full length, manifest and trailer in place, chunks filled in
     DIRECTORY/<n>.new                   being written; removed when found at start
-    DIRECTORY/<slot>-<hash>.damaged     found damaged: put aside, never read again
+    DIRECTORY/<slot>-<hash>.damaged     found damaged, or banned: put aside, never read again
 
 Rules:
 
@@ -27,7 +27,7 @@ What is known of a snapshot:
     proven    a drill has passed with it (`is_proven`)      hash      forgotten         where the log is cut
     trusted   it is the newest proven one, or else the      slot      the second way    a late peer's first choice
               only one where the log starts
-    doubted   the service did not take it back              hash      forgotten         used only as a last resort
+    doubted   a start from it went wrong (see `restore`)    hash      forgotten         used only as a last resort
     banned    what it holds was undone, or differs          index     it is gone        neither used nor fetched
 
 Without drills all count as proven: `proven_slot` is ALL_PROVEN then.
@@ -287,7 +287,7 @@ class SnapshotStore:
         self.log_start: Callable[[], Slot] = lambda: 0
         """Returns the slot up to which the log is cut. Unlike `proven_slot`, that is still known after a restart."""
         self.doubted: frozenset[bytes] = frozenset()
-        """Manifest hashes of those that the service did not take back, or never came to serve with."""
+        """Manifest hashes of those that the service did not take back, never came to serve with, or failed after."""
         self.bans = 0
         """How often some were banned. One that was being written meanwhile has escaped that."""
         self._banned: frozenset[tuple[Index, Index]] = frozenset()
