@@ -343,6 +343,14 @@ async def test_an_acknowledged_write_is_undone_only_by_force(desk: Desk) -> None
     assert (await desk.ask(f"POST /deadletters/{reply.index}/drop?force=true"))[1]["done"] == "set aside"
 
 
+async def test_a_retry_of_an_acknowledged_write_says_that_it_was_executed(desk: Desk) -> None:
+    index, rulings = (await desk.submit(HARMLESS)).index, desk.copy.majority.rulings
+    rulings.fatal = Letter(index, "ends later", "", 0, HARMLESS.method, HARMLESS.head, HARMLESS.body)
+    status, refusal = await desk.ask(f"POST /deadletters/{index}/retry")
+    assert (status, refusal["code"], "--keep-log" in refusal["hint"]) == (409, "executed", True)
+    assert desk.tiny.bodies() == [HARMLESS.body]
+
+
 async def test_a_drop_tells_of_an_answer_that_stands_meanwhile(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     index, rulings = (await desk.submit(HARMLESS)).index, desk.copy.majority.rulings
     rulings.fatal = Letter(index, "ends later", "", 0, HARMLESS.method, HARMLESS.head, HARMLESS.body)

@@ -206,7 +206,7 @@ class DeadLetters:
         is not ordered, or not in time        stays
         """
         if kept.index == self._awaits_operator:
-            return _UNDECIDED
+            return _UNDECIDED if self._rulings.fatal is None else _ENDS_LATER
         if not kept.method:
             return _EXECUTED
         reply = await self._submit(kept, kept.index)
@@ -347,6 +347,12 @@ _UNDECIDED = problem(
 )
 _EXECUTED = problem(
     409, "executed", "The request was executed, and the copies differ since", "drop it once the service is mended"
+)
+_ENDS_LATER = problem(
+    409,
+    "executed",
+    "The request was executed, and the service ends soon after it",
+    "mend the service and run it with --keep-log, or replace this replica if the service ends only here",
 )
 _ANSWERED = problem(
     409,
