@@ -418,6 +418,17 @@ async def test_a_retry_that_was_refused_with_all_other_writes_can_be_repeated(de
     assert desk.tiny.bodies() == [HARMLESS.body, POISON.body]
 
 
+async def test_a_refused_retry_says_to_save_the_data_if_a_replay_has_left_out_a_request(desk: Desk) -> None:
+    """To mend the service first would rebuild the copies that still hold it."""
+    executed = (await desk.submit(HARMLESS)).index
+    index = (await desk.submit(POISON)).index
+    await until(lambda: desk.copy.recovery.ready)
+    desk.copy.majority.rulings.tell(Unrepeatable(ME, executed, HARMLESS.head, f"the body{AFTER_AN_OMISSION}"))
+    await until(lambda: desk.copy.applier.sessions.halt)
+    status, refusal = await desk.ask(f"POST /deadletters/{index}/retry")
+    assert (status, "save the data" in refusal["hint"]) == (503, True)
+
+
 async def test_a_drop_that_may_lose_an_acknowledged_write_has_to_be_forced(desk: Desk) -> None:
     """The letter may have been a harmless one when the operator read the list."""
     executed = (await desk.submit(HARMLESS)).index

@@ -215,6 +215,7 @@ class DeadLetters:
         if self._is_halted(reply) and (halt := self._applier.sessions.halt) is not None:
             # Not the halt's own hint, which tells clients to retry.
             hint = f"once the service is mended, run `outlive deadletter drop {halt.index}`"
+            hint = OMISSION_HINT if self._rulings.halts.omission_suspected else hint
             hint = LACKS_STATE_HINT if self._rulings.halts.snapshots_suspected else hint
             return problem(503, "not_deterministic", f"All writes are refused. {halt.why}", hint)
         if not reply.index:
