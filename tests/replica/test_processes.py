@@ -146,6 +146,15 @@ def test_without_a_control_group_the_mark_has_to_do(tmp_path: Path, monkeypatch:
         ControlGroup(tmp_path / "group")
 
 
+def test_a_mount_whose_name_is_not_utf_8_does_no_harm(tmp_path: Path) -> None:
+    odd = tmp_path / os.fsdecode(b"caf\xe9")
+    odd.mkdir()
+    script = 'mount --bind "$1" "$1"; "$0" -c "$2"'
+    program = "from outlive.replica.processes import _own_group; print(_own_group())"
+    told = subprocess.check_output(["unshare", "--mount", "sh", "-ec", script, sys.executable, odd, program], text=True)
+    assert told == f"{processes._own_group()}\n"
+
+
 async def test_a_service_is_not_started_while_its_processes_stand_still(tmp_path: Path) -> None:
     processes, command = processes_of(tmp_path), [sys.executable, "-c", LISTEN]
     address = free_address()

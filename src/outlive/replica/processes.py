@@ -102,7 +102,8 @@ def _own_group() -> Path | None:
     """Return the directory of this process's control group, version 2; None if there is none."""
     groups = Path("/proc/self/cgroup").read_text().splitlines()
     own = next((line.removeprefix("0::/") for line in groups if line.startswith("0::/")), None)
-    mounts = (line.split() for line in Path("/proc/self/mountinfo").read_text().splitlines())
+    lines = os.fsdecode(Path("/proc/self/mountinfo").read_bytes()).split("\n")  # a name need not be text
+    mounts = (line.split(" ") for line in lines if line)
     place = next((fields[4] for fields in mounts if fields[fields.index("-") + 1] == "cgroup2"), None)
     return None if own is None or place is None else Path(place) / own
 
