@@ -503,6 +503,15 @@ async def test_a_port_of_which_nothing_can_be_told_is_not_taken_for_free(
         await child.start_fresh()
 
 
+async def test_a_host_that_is_not_known_is_not_said_to_be_taken(
+    children: Children, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SERVICE_PORT_SECONDS_MAX", 0.1)
+    children.address = "no-such-host.invalid:3000"
+    with pytest.raises(NetworkRefused, match="can't be reached"):
+        await children.make().start_fresh()
+
+
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
 async def test_an_address_that_refuses_everywhere_has_no_listener(host: str) -> None:
     assert await listens(host, int(free_address().rpartition(":")[2])) is False

@@ -428,11 +428,14 @@ class ChildService:
             async with asyncio.timeout(limits.SERVICE_PORT_SECONDS_MAX):
                 await self._port_freed()
         except TimeoutError:
-            what = f"somebody else listens on {self._host}:{self._port}, the address of the service"
+            address = f"{join_address(self._host, self._port)}, the address of the service"
+            what, hint = f"somebody else listens on {address}", "end that process"
+            if await listens(self._host, self._port) is None:
+                what, hint = f"{address}, can't be reached", "check its host, and the limit on open files"
             if not (self._by_requests and self._up_at):
-                raise NetworkRefused(what, "end that process") from None
-            self.why_not_up = f"{what} - end that process"
-            log.error(NOT_UP, port=self._port, why=what, hint="end that process")
+                raise NetworkRefused(what, hint) from None
+            self.why_not_up = f"{what} - {hint}"
+            log.error(NOT_UP, port=self._port, why=what, hint=hint)
             await self._port_freed(ASK_SECONDS)
 
     async def _port_freed(self, pause: float = LOOK_SECONDS) -> None:
