@@ -449,6 +449,14 @@ def test_a_rollback_that_misses_a_file_is_told_which(tmp_path: Path) -> None:
         directory.admit(failed, Version(["node"], files | {"package.json": "new"}))
 
 
+def test_a_rollback_with_another_command_is_told_whose_command_it_needs(tmp_path: Path) -> None:
+    directory = RunDirectory(tmp_path)
+    deployed = directory.admit(with_a_snapshot(directory, Version(["one"], {})), Version(["two"], {}))
+    failed = msgspec.structs.replace(deployed, snapshots_doubted=True)
+    with pytest.raises(IdentityRefused, match=r"used with `two`.* rollback: the version that took them ran with `one`"):
+        directory.admit(failed, Version(["three"], {}))
+
+
 @pytest.mark.parametrize("keep_log", [False, True])
 def test_a_service_is_restored_if_another_version_has_run_since_the_snapshot(tmp_path: Path, keep_log: bool) -> None:
     """That one may have migrated it, and died before it was ready."""

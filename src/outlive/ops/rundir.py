@@ -59,7 +59,7 @@ Trust = Literal["log", "snapshot"]
 CLUSTER_NAME = "cluster.json"
 KILL_SECONDS_MAX = 2.0
 STARTING_HINT = "try again once it has printed its addresses; the check of a snapshot may take a while"
-THEIR_VERSION = "the version that took them"
+THEIR_VERSION = "the version that took them ran"
 
 
 class RunInfo(msgspec.Struct, frozen=True):

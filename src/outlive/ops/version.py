@@ -81,7 +81,7 @@ class Version(msgspec.Struct, frozen=True):
     def change_to(self, other: Version, since: str = "the log here was last used") -> str:
         """Say what is different in `other`."""
         if self.command != other.command:
-            return f"the log here was last used with `{shlex.join(self.command)}`"
+            return f"{since} with `{shlex.join(self.command)}`"
         names = self.files.keys() | other.files.keys()
         changed = sorted(name for name in names if self.files.get(name) != other.files.get(name))
         named = _listed([name + self._mark(name, other) for name in changed])
