@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from outlive.config import RunConfig
+from outlive.errors import Misuse
 from outlive.ops import layout
 from outlive.ops.layout import resolved_paths
 from outlive.ops.project import Project
@@ -33,6 +34,11 @@ def test_files_may_be_named_by_a_link_to_the_project(
     (tmp_path / "current").symlink_to("release")
     monkeypatch.chdir(tmp_path / "current")
     assert layout.files_directory(RunConfig(files=f"{tmp_path}/current{rest}")) == Path(f"{tmp_path}/release{rest}")
+
+
+def test_files_in_the_home_of_nobody_are_refused() -> None:
+    with pytest.raises(Misuse, match="no such directory: ~slash-left-out"):
+        layout.files_directory(RunConfig(files="~slash-left-out"))
 
 
 @pytest.mark.parametrize(("variable", "counts"), [("PYTHONPATH", True), ("OLDPWD", False)])

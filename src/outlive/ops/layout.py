@@ -144,7 +144,7 @@ def files_directory(run: RunConfig) -> Path | None:
     """Return the directory that is replicated, if one is; it may be the whole project. Raises Misuse if it is none."""
     if not run.files:
         return None
-    directory = Path(os.path.abspath(Path(run.files).expanduser()))
+    directory = Path(os.path.abspath(os.path.expanduser(run.files)))
     if not directory.is_dir():
         raise Misuse(f"no such directory: {run.files} - --files", "make it, or name the one that the service writes to")
     if (rest := below(str(directory), str(Path.cwd()))) is not None:  # $PWD may name the project by a link
@@ -159,7 +159,7 @@ def files_directory(run: RunConfig) -> Path | None:
 def refuse_unreached_files(run: RunConfig, project: Project | None, *, may_mount: bool = False) -> None:
     """Raise Misuse if nothing leads the service to its working copy. It would write where nothing is replicated."""
     in_project = project is not None and (project.whole or project.link_to_files)
-    mounted = run.host.mounted or (may_mount and Path(run.files).expanduser().is_absolute())
+    mounted = run.host.mounted or (may_mount and os.path.isabs(os.path.expanduser(run.files)))
     if run.files and not (in_project or mounted or any("{files}" in word for word in run.command)):
         what = f"{run.files} is no part of the project, so the service would not find its copy - --files"
         raise Misuse(what, "write {files} where the command names the directory, as in `env DATA={files} ./app`")
