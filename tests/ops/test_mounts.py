@@ -15,6 +15,11 @@ from outlive.ops.mounts import HOME, OWN, enter_copy, enter_mounts, may_mount, p
 pytestmark = pytest.mark.slow  # it takes root, as other slow tests do
 
 
+def test_the_right_to_mount_is_found_whatever_is_on_the_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert may_mount.__wrapped__()
+
+
 def test_a_directory_is_shown_to_one_process_and_its_children_alone(tmp_path: Path) -> None:
     assert may_mount()
     for name in ("one", "two"):

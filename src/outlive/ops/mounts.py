@@ -37,6 +37,8 @@ def may_mount() -> bool:
     """Say whether mounts work here. They take root, and in most containers more than that."""
     try:
         return subprocess.run(["true"], preexec_fn=lambda: show_home(HOME), check=False).returncode == 0
+    except FileNotFoundError:  # PATH lacks that program, which is looked for only after the mount
+        return True
     except subprocess.SubprocessError:
         return False
 
