@@ -89,6 +89,18 @@ def test_a_newcomer_can_follow_one_that_never_became_a_member(start: Callable[..
     run.wait(all_in("ready"))
 
 
+def test_a_full_disk_refuses_a_newcomer_and_lets_a_leaver_go(start: Callable[..., Running]) -> None:
+    run = start("--replicas", "3")
+    run.wait(all_in("ready"))
+    (draft := run.directory.path / "cluster.json.new").symlink_to("/dev/full")
+    with pytest.raises(Misuse, match="no replica was added: No space left"):
+        run.ask("/members", "POST")
+    run.ask("/members/r3/remove", "POST")
+    assert [*run.rows()] == ["r1", "r2"]
+    draft.unlink()
+    run.wait(lambda _: (cluster := run.directory.known_cluster()) and cluster.members == [1, 2])
+
+
 HOLDS_A_WRITE = """
 import http.server, os, sys
 class Handler(http.server.BaseHTTPRequestHandler):

@@ -25,7 +25,7 @@ import msgspec
 from outlive import limits
 from outlive.config import RunConfig, SidecarConfig
 from outlive.durable import replace_file
-from outlive.errors import Misuse, OutliveError
+from outlive.errors import Misuse, OutliveError, StorageBroken
 from outlive.files.own import claim, refuse_without_room
 from outlive.intercept.server import HttpServer
 from outlive.ops import client, layout, ports
@@ -237,7 +237,7 @@ class Supervisor:
     # --- members that come and go (see `changes.Run`) -----------------------------------------------------------------
 
     def expect(self, number: int) -> SidecarConfig:
-        """Put a newcomer on record, and return its settings. Raises Misuse."""
+        """Put a newcomer on record, and return its settings. Raises Misuse or StorageBroken."""
         if self._stop.is_set():
             raise Misuse("the run is stopping, so no replica was added", "add it once the cluster runs again")
         if layout.resolved_paths(self._run, self._project) != self._paths:
@@ -246,17 +246,21 @@ class Supervisor:
         peers = {key: address for config in self.configs.values() for key, address in config.peers.items()}
         self._directory.vacate(f"r{number}")
         each = ports.for_newcomer(self._run, number)
-        config = sidecar_config(
-            self._run,
-            number,
-            each,
-            self._front,
-            peers | {str(number): f"{HOST}:{each.peer}"},
-            self._cluster,
-            self._directory,
-            self._project,
-        )
-        self._record([*self._cluster.members, number])
+        try:
+            config = sidecar_config(
+                self._run,
+                number,
+                each,
+                self._front,
+                peers | {str(number): f"{HOST}:{each.peer}"},
+                self._cluster,
+                self._directory,
+                self._project,
+            )
+            self._record([*self._cluster.members, number])
+        except OSError as error:
+            what = f"no replica was added: {error.strerror} - {self._directory.path}"
+            raise StorageBroken(what, "check the disk, then add it again") from error
         return config
 
     def welcome(self, config: SidecarConfig) -> None:
@@ -269,7 +273,10 @@ class Supervisor:
 
     def dismiss(self, name: str) -> None:
         """Take a replica off the record, and end it if it runs."""
-        self._record([number for number in self._cluster.members if f"r{number}" != name])
+        members = [number for number in self._cluster.members if f"r{number}" != name]
+        self._cluster = msgspec.structs.replace(self._cluster, members=members)
+        with contextlib.suppress(OSError):  # it has left all the same, and the next poll tries again
+            self._record(members)
         self.configs.pop(name, None)
         self._told.pop(name, None)
         child = self.children.pop(name, None)
@@ -278,9 +285,9 @@ class Supervisor:
             task.add_done_callback(self._seeing_off.discard)
 
     def _record(self, members: list[int]) -> None:
-        self._cluster = msgspec.structs.replace(self._cluster, members=sorted(members))
-        self._directory.remember(self._cluster)
-        self._recorded = self._cluster
+        now = msgspec.structs.replace(self._cluster, members=sorted(members))
+        self._directory.remember(now)
+        self._cluster = self._recorded = now
 
     def _supervise(self, child: Child) -> None:
         task = self._group.create_task(child.supervise())
