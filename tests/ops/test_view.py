@@ -138,6 +138,11 @@ def test_replicas_that_were_removed_past_the_supervisor_are_no_lost_majority() -
     assert view.troubles([READY | {"members": ["r1", "r2"]}, *gone]) == [view.NO_MAJORITY]
 
 
+def test_replicas_that_have_drained_before_the_last_are_no_lost_majority() -> None:
+    drained = [DOWN | {"name": name, "state": "stopped"} for name in ("r2", "r3")]
+    assert view.troubles([READY | {"state": "draining"}, *drained]) == []
+
+
 def test_checkpoints_that_fail_are_named() -> None:
     failing = READY | {"snapshots": {"why_failed": "404"}}
     assert view.doubts([failing]) == ["the last checkpoint failed at r1: 404"]

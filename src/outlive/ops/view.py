@@ -211,7 +211,8 @@ def _stopped(rows: Sequence[Row]) -> list[str]:
     members = {name for row in rows if row.get("state") == "ready" for name in row.get("members", ())}
     stopped = [row for row in rows if row.get("state") == "stopped"]
     removed = {row["name"] for row in stopped} - members if members else set()
-    if 2 * (len(stopped) - len(removed)) >= len(rows) - len(removed) > 0:
+    is_draining = any(row.get("state") == "draining" for row in rows)  # then the others have only been quicker
+    if not is_draining and 2 * (len(stopped) - len(removed)) >= len(rows) - len(removed) > 0:
         return [NO_MAJORITY]
     lines = []
     for row in stopped:
