@@ -3,6 +3,7 @@
 A sidecar that dies is started again after a wait that doubles from BACKOFF_SECONDS_MIN and is forgotten after
 BACKOFF_RESET_SECONDS of life. Two ends are final, because another try cannot help: wrong usage (exit 2) and a refused
 identity (exit 3). Nor is one started with settings that have changed on disk, for its copy might part from the others.
+One whose directory is gone is not started again either.
 
 The sidecar gets a session of its own, so that Ctrl-C reaches the supervisor alone and requests in flight can be
 finished; it asks the kernel to be told when the supervisor dies (`procs.die_with_parent`).
