@@ -392,3 +392,9 @@ def test_a_cross_check_waits_for_a_start_and_a_restore_as_long_as_a_living_copy_
     """Otherwise a service with a large state would never be checked."""
     told = drill.stand_in_config(drilled(tmp_path, ["app"], start_seconds=40), tmp_path / "drill", "cross-check")
     assert told.app.start_seconds == 40 + limits.CAPTURE_SECONDS_MAX
+
+
+def test_a_place_may_be_written_with_a_slash_at_its_end(tmp_path: Path) -> None:
+    app = AppConfig("127.0.0.1:3001", command=["app", "/srv/shop", "/srv/shop/a"], place="/srv/shop/")
+    told = drill.stand_in_config(config(tmp_path, app=app), Path("/data/drill"))
+    assert told.app.command == ["app", "/data/drill/place", "/data/drill/place/a"]

@@ -136,7 +136,8 @@ def stand_in_config(config: SidecarConfig, home: Path, job: Job = "drill") -> Si
         step_seconds = max(step_seconds, limits.DRILL_SILENCE_SECONDS_MAX)
     assert app.place is not None
     seen = HOME if app.home else home
-    places = {old: str(seen / name) for old, name in ((app.place, "place"), (app.state_dir, "app")) if old}
+    named = ((app.place, "place"), (app.state_dir, "app"))
+    places = {old.rstrip("/") or old: str(seen / name) for old, name in named if old}
     host, port = split_address(app.address)
     in_variables = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}", port, places)
     in_command = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}|{_BEFORE_AN_ARGUMENT}", port, places)
