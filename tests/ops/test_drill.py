@@ -398,3 +398,18 @@ def test_a_place_may_be_written_with_a_slash_at_its_end(tmp_path: Path) -> None:
     app = AppConfig("127.0.0.1:3001", command=["app", "/srv/shop", "/srv/shop/a"], place="/srv/shop/")
     told = drill.stand_in_config(config(tmp_path, app=app), Path("/data/drill"))
     assert told.app.command == ["app", "/data/drill/place", "/data/drill/place/a"]
+
+
+@pytest.mark.parametrize(("named", "result"), [("shop", "failed"), ("shop-state", "failed"), ("app", "parted")])
+async def test_the_settings_say_which_paths_lead_into_the_living_copy(tmp_path: Path, named: str, result: str) -> None:
+    """Written by hand, they need not name `app` and `place` beside the data directory."""
+    living = drilled(tmp_path, NOTES)
+    app = msgspec.structs.replace(living.app, place=str(tmp_path / "shop"), state_dir=str(tmp_path / "x/shop-state"))
+    path = {"shop": app.place, "shop-state": app.state_dir, "app": str(tmp_path / "app")}[named]
+    home = Path(living.data_dir) / "drill"
+    store = SnapshotStore(home / WORK, living.cluster)
+    for index in (2, 5):
+        made(store, index, json.dumps([{"text": f"{path}/a"}]).encode(), cluster=living.cluster)
+    lay_out_log(home)
+    found = await drill.perform(msgspec.structs.replace(living, app=app), home, "drill")
+    assert (found.result, f"names {path}," in found.why) == (result, result == "failed")

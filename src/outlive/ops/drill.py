@@ -94,6 +94,7 @@ async def perform(config: SidecarConfig, home: Path, job: Job) -> DrillReport:
     with output.open("wb") as file:
         child = await asyncio.create_subprocess_exec(
             *command,
+            *_directories(config),
             stdin=subprocess.DEVNULL,
             stdout=file,
             stderr=file,
@@ -111,6 +112,10 @@ async def perform(config: SidecarConfig, home: Path, job: Job) -> DrillReport:
     if code:
         return DrillReport("failed", f"the process of the drill ended with exit code {code}")
     return msgspec.json.decode((home / REPORT).read_bytes(), type=DrillReport)
+
+
+def _directories(config: SidecarConfig) -> list[str]:
+    return [str(Path(one).absolute()) for one in (config.app.place, config.app.state_dir) if one]
 
 
 async def _end(child: asyncio.subprocess.Process) -> None:

@@ -1,6 +1,7 @@
-"""The process that runs a stand-in: `python -m outlive.ops.stand_in JOB HOME ADDRESS...`.
+"""The process that runs a stand-in: `python -m outlive.ops.stand_in JOB HOME ADDRESS ADDRESS DIRECTORY...`.
 
 The addresses are those that the living copy was told: its own, and that of its sidecar.
+The directories are that copy's, too.
 It finds the stand-in's settings in HOME, and leaves a report there. What it finds in `HOME/work` depends on the job:
 
     drill         two snapshots, and the log from the first on
@@ -88,11 +89,12 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path, living: Sequ
     # Directories that need not last are not flushed to the disk.
     service = compose.service(msgspec.structs.replace(config, state="volatile"))
     options = compose.copy_options(config, first_life=True)
-    own = homes(work, [config.app.address, config.client, *living])
+    addresses, directories = living[:2], living[2:]
+    own = homes(work, [config.app.address, config.client, *addresses])
     stand_in = StandIn(work, service, driver, compose.samples(config), options, config.snapshot.ignore, own)
     given = SnapshotStore(work, config.cluster).held
     if job == "read-back":
-        return await _read_back(stand_in, given[0], config, work)
+        return await _read_back(stand_in, given[0], config, work, directories)
     if job == "cross-check":
         stand_in.on_start = lambda: _count_start(work.with_name(STARTS))
         replica = Stopped(work.parents[1], compose.identity(config))
@@ -100,7 +102,7 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path, living: Sequ
     end, start = given  # newest first
     entries = copied_log(work)
     data = itertools.chain(start.service(), (entry.batch.payload for entry in entries))
-    if config.app.home is None and (path := living_path(work.parents[2], data)):
+    if config.app.home is None and (path := living_path(work.parents[2], data, directories)):
         return DrillReport("failed", LEADS_TO_LIVING % path)
     return await carry_out(stand_in, start, end, entries, copied_errors(work))
 
@@ -110,7 +112,9 @@ def _count_start(tally: Path) -> None:
         file.write(b"|")
 
 
-async def _read_back(stand_in: StandIn, given: Snapshot, config: SidecarConfig, work: Path) -> DrillReport:
+async def _read_back(
+    stand_in: StandIn, given: Snapshot, config: SidecarConfig, work: Path, directories: Sequence[str]
+) -> DrillReport:
     back = SnapshotStore(work / GIVEN_BACK, config.cluster).held[0]
     lost = gravest_differences(given, back, stand_in.room(), config.snapshot.ignore)
     if not lost:
@@ -118,13 +122,15 @@ async def _read_back(stand_in: StandIn, given: Snapshot, config: SidecarConfig, 
     if given.manifest.version == config.version:
         return not_taken_back(lost[0], more=lost[1:])
     report = DrillReport("failed", f"a start from a snapshot {what_happens(lost)}", lost[0])  # it may be a migration
-    if config.state == "contract" or (config.app.home is None and living_path(work.parents[2], given.service())):
+    if config.state == "contract" or (
+        config.app.home is None and living_path(work.parents[2], given.service(), directories)
+    ):
         return report  # a second copy might write into the living one's files
     return await check_migration(stand_in, given, back, report)
 
 
-def living_path(living: Path, data: Iterable[bytes]) -> str:
-    """Return a directory of the living copy that `data` names, if one is. A stand-in would write there.
+def living_path(living: Path, data: Iterable[bytes], directories: Sequence[str] = ("app", "place")) -> str:
+    """Return one of the `directories` of the living copy that `data` names, if one is. A stand-in would write there.
 
     That matters on hosts, where all copies have the same path. In a run each has its own, so none may store one.
     Any mention counts, also inside a longer word: binary formats put nothing between two values. A false alarm keeps
@@ -132,10 +138,10 @@ def living_path(living: Path, data: Iterable[bytes]) -> str:
     """
     if (living.parent / CLUSTER_NAME).exists():
         return ""
-    spellings = (living, Path(os.path.abspath(living)), living.resolve())
-    paths, before = {os.fsencode(home / name) for home in spellings for name in ("app", "place")}, b""
+    own = [living / name for name in directories]
+    paths, before = {os.fsencode(path) for one in own for path in (one, os.path.abspath(one), one.resolve())}, b""
     for piece in data:
-        before = before[-max(map(len, paths)) :] + piece
+        before = before[-max(map(len, paths), default=0) :] + piece
         if found := next((path for path in paths if path in before), None):
             return os.fsdecode(found)
     return ""
