@@ -413,3 +413,11 @@ async def test_the_settings_say_which_paths_lead_into_the_living_copy(tmp_path: 
     lay_out_log(home)
     found = await drill.perform(msgspec.structs.replace(living, app=app), home, "drill")
     assert (found.result, f"names {path}," in found.why) == (result, result == "failed")
+
+
+async def test_the_data_directory_may_be_relative(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    living = drilled(tmp_path, NOTES)
+    monkeypatch.chdir(given(living).parent)
+    stage = drill.stage(msgspec.structs.replace(living, data_dir="."), "drill")
+    assert stage is not None
+    assert (await stage.perform()).difference == Difference("/3/text", "", INCOMPLETE)

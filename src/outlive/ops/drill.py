@@ -63,7 +63,7 @@ def stage(config: SidecarConfig, job: Job) -> Stage | None:
 
     They are named after the job: a service that finds its state by the replica's name must not find a living copy's.
     """
-    home = Path(config.data_dir) / job
+    home = Path(config.data_dir).absolute() / job
     return None if why_not(config) else Stage(home, lambda: perform(config, home, job), lambda: _obstacle(config))
 
 
