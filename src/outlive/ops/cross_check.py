@@ -56,6 +56,7 @@ def check_snapshots(
     """Cross-check the `version` that ran last, before the `run` that comes next, and tell the user what is wrong.
 
     Return None if there is nothing to check: it has taken no snapshot, or is known to leave state out.
+    The same goes if its settings allow no cross-check (`_last_config`).
     Raises IdentityRefused if it crashes or lacks settings before a run that `drops_log`: there is no later check.
     """
     ignored = run.snapshot.ignore

@@ -8,8 +8,8 @@ It finds the stand-in's settings in HOME, and leaves a report there. What it fin
     read-back     a snapshot, and what the service gave back after it was restored from that
     cross-check   all snapshots of a replica that does not run; it reads that replica's own log
 
-For a drill at r1, `work` is `r1/data/drill/work`. So `work.parents[1]` holds the replica's log, and `work.parents[2]`
-the living copy's `app` and `place`.
+For a drill at r1, `work` is `r1/data/drill/work`. So `work.parents[1]` holds the replica's log. In a run or on a host,
+`work.parents[2]` holds the living copy's `app` and `place`.
 """
 
 from __future__ import annotations
