@@ -452,7 +452,7 @@ CAPTURE_SECONDS_MAX = 60.0
 """From the start to the end of taking or restoring a service's state; deliveries to this copy wait for so long."""
 
 STATE_SILENCE_SECONDS_MAX = 10.0
-"""A service or a hook that gives or takes no byte of its state for so long has failed."""
+"""A service that gives or takes no byte of its state for so long has failed."""
 
 SNAPSHOT_TELL_SECONDS = 1.0
 """How often peers are told what snapshot is offered here."""

@@ -142,8 +142,11 @@ async def test_an_answer_that_drips_is_given_up(service: TinyService, monkeypatc
             await asyncio.sleep(0.02)
 
     service.answer = drip
+    driver = HttpDriver(service.address, "/", "/")
     with pytest.raises(Misbehaviour, match=r"longer than 0.2 s"):
-        await asyncio.to_thread(captured, HttpDriver(service.address, "/", "/"))
+        await asyncio.to_thread(captured, driver)
+    with pytest.raises(Misbehaviour, match=r"longer than 0.2 s"):
+        await asyncio.to_thread(driver.restore, 1, iter([b"x"]))
 
 
 @pytest.mark.parametrize("answer", [raw(http(b"", 422)), hang_up, hang])

@@ -150,9 +150,10 @@ class HttpDriver:
         guess = "application/json" if first.startswith((b"{", b"[")) else "application/octet-stream"
         fields = {"Content-Length": str(size), "Content-Type": self._media_type() or guess}
         with self._exchange("PUT", self._put) as connection:
-            connection.request("PUT", self._put, Deadline().watch(itertools.chain((first,), pieces)), fields)
+            deadline = Deadline()
+            connection.request("PUT", self._put, deadline.watch(itertools.chain((first,), pieces)), fields)
             response = connection.getresponse()
-            response.read()
+            _discard_body(response, deadline)
             if response.status // 100 != 2:
                 raise Misbehaviour(f"PUT {self._put} is answered with {response.status}")
 
@@ -162,7 +163,7 @@ class HttpDriver:
             with self._exchange("GET", self._get) as connection:
                 connection.request("GET", self._get)
                 response = connection.getresponse()
-                response.read()  # little: the service has only just been started
+                _discard_body(response, Deadline())  # little: the service has only just been started
         except Misbehaviour:  # an empty service may fail at that; if it is broken, the PUT will tell
             return ""
         return response.getheader("Content-Type", "") if response.status == http.HTTPStatus.OK else ""
@@ -181,6 +182,13 @@ class HttpDriver:
             raise Misbehaviour(f"{method} {path} of the service fails: {error!r}") from error
         finally:
             connection.close()
+
+
+def _discard_body(response: http.client.HTTPResponse, deadline: Deadline) -> None:
+    """Read an answer to its end. A plain `read` would wait for ever for one that drips."""
+    while response.read1(PIECE_BYTES):
+        deadline.check()
+    response.read()  # this raises if it broke off
 
 
 # --- command ---------------------------------------------------------------------------------------------------------
