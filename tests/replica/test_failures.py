@@ -8,6 +8,7 @@ import socket
 import struct
 
 import pytest
+from structlog.testing import capture_logs
 from tests.replica.alone import Copy, misbehave_at
 from tests.replica.parts import Answer, Request, batch_of, call, command, hang, hang_up, http, until
 from tests.replica.test_starter import saves_its_index
@@ -98,6 +99,26 @@ async def test_a_contract_service_whose_call_is_reset_is_not_believed_though_no_
     try:
         await copy.ready(3)
         assert kept == [b"1", b"2", b"3"]
+    finally:
+        await copy.close()
+
+
+async def test_a_contract_service_that_does_not_tell_its_index_is_named_once() -> None:
+    copy = Copy("contract")
+
+    async def lacks_the_route(request: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(http(b"", 404))
+
+    copy.tiny.answer = lacks_the_route
+    try:
+        with capture_logs() as logs:
+            copy.run()
+            await until(lambda: len(copy.tiny.got) >= 3)
+        assert "GET /last-index is answered with 404" in copy.recovery.starter.why_stuck
+        assert sum("/last-index" in line["event"] for line in logs) == 1
+        copy.tiny.answer = saves_its_index(copy)
+        await copy.ready(0)
+        assert not copy.recovery.starter.why_stuck
     finally:
         await copy.close()
 

@@ -384,10 +384,10 @@ async def test_a_contract_service_that_has_to_begin_anew_stays_down_until_it_is_
     contract.majority.wrong.set(HALF_BUILT)
     contract.deliver(1, 2)
     contract.run()
-    await until(lambda: "still tells index 2" in contract.recovery.starter.why_not_empty)
+    await until(lambda: "still tells index 2" in contract.recovery.starter.why_stuck)
     contract.tiny.answer = saves_its_index(contract)
     await contract.ready(2)
-    assert (contract.tiny.bodies(), contract.recovery.starter.why_not_empty) == ([b"1", b"2"], "")
+    assert (contract.tiny.bodies(), contract.recovery.starter.why_stuck) == ([b"1", b"2"], "")
 
 
 async def test_a_contract_service_that_lost_some_gets_them_again(contract: Copy) -> None:

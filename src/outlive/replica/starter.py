@@ -39,6 +39,7 @@ from outlive.types import Index, Outcome, Slot
 
 log = structlog.get_logger(room="replica")
 
+NO_INDEX_HINT = 'in state contract a service has to answer it with 200 and {"index": N}, once it has loaded'
 BEHIND_SNAPSHOT = "the service is behind the snapshot, so that replaces its own state"
 BEHIND_HINT = "what the export forgets is lost here; if the last requests were refused, store their index too"
 ANOTHER_LOG = (
@@ -92,8 +93,8 @@ class Starter:
         """Whether a `contract` service can begin anew without an operator."""
         self.has_kept_state = False
         """The present service went on from its own state."""
-        self.why_not_empty = ""
-        """Says so while a `contract` service has to begin anew and does not. Only an operator can help."""
+        self.why_stuck = ""
+        """Says so while a `contract` service has to begin anew and does not, or does not tell its index."""
         self._choosing = True
         """The snapshot to begin with is being chosen or restored: another one comes too late for this start."""
         self._has_asked_peers = False
@@ -122,7 +123,7 @@ class Starter:
         self._choosing = True
         try:
             if is_placed := await self._position():
-                self.why_not_empty = ""
+                self.why_stuck = ""
                 self._majority.recalled.release()
         except RestoreFailed as error:
             if isinstance(error, PassedOver):
@@ -290,8 +291,8 @@ class Starter:
                 f"the service has to begin anew, since it may hold what the others do not, and still tells index {last}"
             )
             hint = "have it keep its state in $OUTLIVE_STATE_DIR, or empty that yourself while this replica runs"
-            self.why_not_empty = f"{what}: {hint}"
-            raise RestoreFailed(self.why_not_empty)
+            self.why_stuck = f"{what}: {hint}"
+            raise RestoreFailed(self.why_stuck)
 
     async def _remember(self, snapshot: Snapshot | None) -> None:
         """Have the applier stand where the snapshot was taken."""
@@ -323,6 +324,14 @@ class Starter:
         with contextlib.suppress(msgspec.MsgspecError):
             if isinstance(answer, Outcome) and answer.status == 200:
                 return msgspec.json.decode(answer.body, type=LastIndex).index
-        log.warning("no usable answer to GET /last-index", answer=str(answer)[:200])
+        self._tell_of_no_index(answer)
         await asyncio.sleep(limits.BACKOFF_SECONDS_MIN)
         return None
+
+    def _tell_of_no_index(self, answer: Answer) -> None:
+        """It is asked ten times a second, so the log tells only of a change."""
+        what = f"is answered with {answer.status}, and no index" if isinstance(answer, Outcome) else "gets no answer"
+        why = f"GET /last-index {what} - {NO_INDEX_HINT}"
+        if why != self.why_stuck:
+            log.warning("no usable answer to GET /last-index", answer=str(answer)[:200], hint=NO_INDEX_HINT)
+        self.why_stuck = why

@@ -226,7 +226,7 @@ class Copy:
         if self.applier.running and (gap_end := self.majority.agreement.gap_end()):
             return ANSWERS_GAP % gap_end
         why_waiting = self._restorer.why_waiting if self._restorer else ""
-        return why_waiting or self.service.why_not_up or self.recovery.starter.why_not_empty
+        return why_waiting or self.service.why_not_up or self.recovery.starter.why_stuck
 
     @property
     def may_hold_more(self) -> bool:
