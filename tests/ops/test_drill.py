@@ -118,6 +118,12 @@ def test_a_state_directory_whose_name_starts_like_the_place_is_told_apart(tmp_pa
     assert told.command == ["app", told.state_dir]
 
 
+def test_a_directory_that_the_settings_name_by_a_relative_path_is_known_by_its_whole_one(tmp_path: Path) -> None:
+    app = AppConfig("127.0.0.1:3001", command=["app.py", f"{Path.cwd()}/app/a"], place="/srv/shop", state_dir="app")
+    told = drill.stand_in_config(config(tmp_path, app=app), tmp_path / "drill").app
+    assert told.command == ["app.py", f"{told.state_dir}/a"]
+
+
 @pytest.mark.parametrize("port", [8000, 9001, 7102])
 def test_a_stand_in_may_get_a_port_of_the_stopped_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, port: int
@@ -355,21 +361,21 @@ def test_a_stand_in_may_name_its_own_directory_and_port_in_an_answer(replica: st
 
 def test_no_stand_in_gets_a_state_that_leads_into_the_living_copy() -> None:
     host, state = Path("/var/lib/shop"), [b'{"file": "/var/lib/s', b'hop/app/a"}']
-    assert living_path(host, state) == "/var/lib/shop/app"
-    assert not living_path(host, [b'{"file": "a"}'])
+    assert living_path(host, state, [f"{host}/app"]) == "/var/lib/shop/app"
+    assert not living_path(host, [b'{"file": "a"}'], [f"{host}/app"])
 
 
 def test_only_a_replica_of_a_run_may_name_its_own_place(tmp_path: Path) -> None:
     """Its log file may. A host's data directory can have the same name."""
     state = [bytes(tmp_path / "r1" / "app")]
-    assert living_path(tmp_path / "r1", state)
+    assert living_path(tmp_path / "r1", state, [f"{tmp_path}/r1/app"])
     (tmp_path / CLUSTER_NAME).touch()
-    assert not living_path(tmp_path / "r1", state)
+    assert not living_path(tmp_path / "r1", state, [f"{tmp_path}/r1/app"])
 
 
 def test_a_path_is_also_known_by_where_its_links_lead(tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(disk := tmp_path.resolve() / "disk")
-    assert living_path(tmp_path / "link", [bytes(disk / "app" / "a")]) == str(disk / "app")
+    assert living_path(tmp_path / "link", [bytes(disk / "app" / "a")], [f"{tmp_path}/link/app"]) == str(disk / "app")
 
 
 def test_an_inherited_variable_leads_to_the_stand_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -142,7 +142,7 @@ def stand_in_config(config: SidecarConfig, home: Path, job: Job = "drill") -> Si
     assert app.place is not None
     seen = HOME if app.home else home
     named = ((app.place, "place"), (app.state_dir, "app"))
-    places = {old.rstrip("/") or old: str(seen / name) for old, name in named if old}
+    places = {spelled: str(seen / name) for old, name in named if old for spelled in _spellings(old)}
     host, port = split_address(app.address)
     in_variables = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}", port, places)
     in_command = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}|{_BEFORE_AN_ARGUMENT}", port, places)
@@ -173,6 +173,11 @@ def stand_in_config(config: SidecarConfig, home: Path, job: Job = "drill") -> Si
         ),
         snapshot=msgspec.structs.replace(snapshot, capture=hook(snapshot.capture), restore=hook(snapshot.restore)),
     )
+
+
+def _spellings(directory: str) -> tuple[str, str]:
+    """Return it as written, and tidied. Both are absolute: a relative path leads a stand-in into its own place."""
+    return os.path.join(os.getcwd(), directory.rstrip("/")), os.path.abspath(directory)
 
 
 def _moving(before: str, port: int, places: dict[str, str]) -> Callable[[Sequence[str]], list[str]]:

@@ -129,7 +129,7 @@ async def _read_back(
     return await check_migration(stand_in, given, back, report)
 
 
-def living_path(living: Path, data: Iterable[bytes], directories: Sequence[str] = ("app", "place")) -> str:
+def living_path(living: Path, data: Iterable[bytes], directories: Sequence[str]) -> str:
     """Return one of the `directories` of the living copy that `data` names, if one is. A stand-in would write there.
 
     That matters on hosts, where all copies have the same path. In a run each has its own, so none may store one.
@@ -138,8 +138,8 @@ def living_path(living: Path, data: Iterable[bytes], directories: Sequence[str] 
     """
     if (living.parent / CLUSTER_NAME).exists():
         return ""
-    own = [living / name for name in directories]
-    paths, before = {os.fsencode(path) for one in own for path in (one, os.path.abspath(one), one.resolve())}, b""
+    spellings = (path for one in directories for path in (one, os.path.abspath(one), os.path.realpath(one)))
+    paths, before = set(map(os.fsencode, spellings)), b""
     for piece in data:
         before = before[-max(map(len, paths), default=0) :] + piece
         if found := next((path for path in paths if path in before), None):
