@@ -15,6 +15,7 @@ from tests.replica.parts import (
     batch_of,
     call,
     command,
+    hang,
     http,
     raw,
     until,
@@ -396,6 +397,16 @@ async def test_a_read_without_a_quorum_is_refused_at_its_deadline(copy: Copy) ->
     copy.ordering.quorum = False
     assert code(await answer(copy.read(seconds=0.03))) == "no_quorum"
     assert copy.desk.in_flight() == 0
+
+
+@pytest.mark.parametrize("mode", [ReadMode.LINEARIZABLE, ReadMode.STALE, ReadMode.PASS])
+async def test_a_read_that_is_given_up_before_its_deadline_has_timed_out(
+    copy: Copy, service: TinyService, monkeypatch: pytest.MonkeyPatch, mode: ReadMode
+) -> None:
+    """`request_seconds` may be more than a call gets. The service has neither ended nor hung up then."""
+    monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 0.05)
+    service.answer = hang
+    assert code(await answer(copy.read(mode))) == "read_timeout"
 
 
 async def test_the_statistics_add_up(copy: Copy) -> None:

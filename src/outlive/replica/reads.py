@@ -333,6 +333,8 @@ def _reply(read: Read, answer: Answer) -> Reply:
         return _refusal(EVENT_STREAM)
     if answer.fate is Fate.NOT_SENT:
         return _down(read)
+    if answer.fate is Fate.SILENT and read.harmless:
+        return _refusal(READ_TIMEOUT)
     return _refusal(READ_LOST if read.harmless else PASS_UNKNOWN)
 
 
