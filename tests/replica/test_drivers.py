@@ -132,6 +132,13 @@ async def test_a_bad_answer_is_no_state(
         await asyncio.to_thread(captured, HttpDriver(service.address, "/", "/"))
 
 
+@pytest.mark.parametrize("rest", [b"Content-Length: 9\r\n\r\nok", b"Transfer-Encoding: chunked\r\n\r\n9\r\nok"])
+async def test_a_restore_whose_answer_breaks_off_has_failed(service: TinyService, rest: bytes) -> None:
+    service.answer = raw(b"HTTP/1.1 200 OK\r\n" + rest, close=True)
+    with pytest.raises(Misbehaviour, match=r"PUT / .*IncompleteRead"):
+        await asyncio.to_thread(HttpDriver(service.address, "/", "/").restore, 1, iter([b"x"]))
+
+
 async def test_an_answer_that_drips_is_given_up(service: TinyService, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "CAPTURE_SECONDS_MAX", 0.2)
 

@@ -188,7 +188,8 @@ def _discard_body(response: http.client.HTTPResponse, deadline: Deadline) -> Non
     """Read an answer to its end. A plain `read` would wait for ever for one that drips."""
     while response.read1(PIECE_BYTES):
         deadline.check()
-    response.read()  # this raises if it broke off
+    if response.length:  # `read1` raises that by itself only for chunks
+        raise http.client.IncompleteRead(b"", response.length)
 
 
 # --- command ---------------------------------------------------------------------------------------------------------
