@@ -14,10 +14,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
+import structlog
 
 from outlive import limits
 from outlive.replica.apply import Mark
 from outlive.replica.memos import read_memo, write_memo
+
+log = structlog.get_logger(room="replica")
 
 FILE_NAME = "grace.json"
 
@@ -57,10 +60,12 @@ class Grace:
         if (period := self._period) is None:
             if is_ready:
                 self._keep(_Period(self._export, now))
+                log.info("grace period begins: the log is not cut meanwhile", commands=self._commands)
         elif not period.is_over:
             commands, log_bytes = now.commands - period.began.commands, now.log_bytes - period.began.log_bytes
             if commands >= self._commands or log_bytes >= limits.CHECKPOINT_BYTES:
                 self._keep(_Period(self._export, period.began, is_over=True))
+                log.info("grace period is over: the log may be cut")
 
     def _keep(self, period: _Period) -> None:
         self._period = period
