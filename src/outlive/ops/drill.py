@@ -48,7 +48,7 @@ _BEFORE_AN_ARGUMENT = r"(?:^|[ \0])(?!-)[^ \0]+[ \0]"
 """A word that is no option, as in `http.server 3000`. In a variable that shows nothing: `RETRY_MS=1000 3000`."""
 _BEFORE_A_PATH = r"(?<![\w.])(?:-\w+|//localhost)?"
 """A path starts here, also after a short option. `/data/app` is no part of `/srv/data/app.py` or `./data/app.py`.
-Anything may follow it: the stand-in needs its own `{dir}.db` or `{dir}2` too."""
+Anything may follow it. No rebuild resets a `{dir}.db`, but a stand-in must not write into the living copy's."""
 
 
 def why_not(config: SidecarConfig) -> str:

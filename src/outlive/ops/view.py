@@ -119,8 +119,8 @@ _NO_COLOUR = re.compile(r"\x1b(?!\[[0-9;]{0,99}m)(?:\[[0-?]*+[ -/]*+[@-~]?|\][^\
 DROP_HINT = "; once the cause is mended, `outlive deadletter drop %s` lets writes go on, or says what that would lose"
 FORCED_DROP_HINT = "; once the export is mended or ruled out, and all are ready: `outlive deadletter drop --force %s`"
 FOREIGN = (
-    "%s in the data directory is not Outlive's: if the service writes there by `..`, no rebuild resets that, and copies"
-    " part - have it write below its working directory, and remove that at each replica"
+    "%s in the data directory is not Outlive's: if the service writes there, as by `..` or `{dir}.db`, no rebuild"
+    " resets that, and copies part - have it write below its working directory, and remove that at each replica"
 )
 _WAITING_MAX = 1000
 _LAST_SECONDS_MAX = 5.0

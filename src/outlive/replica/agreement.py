@@ -251,7 +251,7 @@ class Agreement:
         return self._ledger.get(index) not in (NOT_EXECUTED, UNKNOWN)
 
     def was_not_executed(self, index: Index) -> bool:
-        """Say whether the ledger tells so: it is a command that was set aside, a repeat, or a note."""
+        """Say whether the ledger tells so: see NOT_EXECUTED for the reasons."""
         return self._ledger.get(index) == NOT_EXECUTED
 
     def refuse_if_answered(self, index: Index) -> None:

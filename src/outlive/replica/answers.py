@@ -80,8 +80,8 @@ UNKNOWN = bytes(DIGEST_BYTES)
 """No answer to hold a copy to, so it agrees with every one."""
 
 NOT_EXECUTED = b"\0\1" + bytes(14)
-"""The command was not executed: it is a note, a repetition, or set aside. What a copy answered to it does not hold.
-Only the note that ends a retrial has an answer (see `retrials`)."""
+"""The command was not executed: it is a note or a repetition, is refused for its key, or is set aside. What a copy
+answered to it does not hold. Only the note that ends a retrial has an answer (see `retrials`)."""
 
 _BROKEN_OFF = _NO_REQUEST + b"it broke off"
 """In place of the hashes of fields and body."""

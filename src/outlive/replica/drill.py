@@ -1,8 +1,8 @@
 """The restore drill: no snapshot stands for the log before a service was started from one.
 
 Now and then one replica of the cluster has a stand-in begin with a snapshot, execute the log up to a later one, and
-compares the two states. The later one is a peer's, so it also shows whether the two copies are still
-equal. It takes place in a process of its own; here is decided when, and what follows:
+compares the two states. The later one is a peer's, unless this is the only voter. So it also shows whether the two
+copies are still equal. It takes place in a process of its own; here is decided when, and what follows:
 
     passed    the earlier snapshot is *proven*: peers fetch it, and every replica may trim its log up to there
     failed    the log is kept from the last proven snapshot on, and the operator is told why

@@ -165,7 +165,7 @@ class Failures:
         service was in a state that no living copy had.
         """
         if not saw_calls:
-            self._applier.stop()  # from here on, no call is in flight
+            self._applier.stop()  # so no call is in flight below, and the inquest hears of this end
         agreement = self._majority.agreement
         if agreement.scanning:
             self._reset_penalties()

@@ -291,6 +291,8 @@ class Majority:
         the service began a 2xx                     it is told to the peers
         else a 5xx that `loading` may explain       it is withheld, and the copy is rebuilt
         any other status                            it is told; the log names it if it may have succeeded before
+
+        For a healthy write, all that matters is `_vote`, and there `Agreement.record`.
         """
         self._ledger.refuse_other_request(index, command.request_id)
         self._note_answer(Answered(index, command, outcome), digest)

@@ -272,7 +272,7 @@ class Starter:
         await self._remember(snapshot)
 
     async def _start_with(self, snapshot: Snapshot, restorer: Restorer) -> None:
-        if restorer.offline:
+        if restorer.offline:  # the settings allow no such driver in state `contract`, so its directories are new
             await self._service.start_fresh(lambda: restorer.restore(snapshot))
         else:
             await self._service.start_fresh(anew=True)  # an import may only add to what a `contract` service has
