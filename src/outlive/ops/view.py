@@ -88,7 +88,8 @@ OUTVOTED_HINT = (
 AFTER_KEEP_LOG = (
     "if the refusals began with this run's --keep-log, the new code answers old requests differently, though the"
     " copies may be equal: a drop accepts that, even if reads still show the old values; to undo it, run the old code"
-    " with --keep-log, and drop once all are ready, with --force if it asks for that"
+    " with --keep-log, and drop once all are ready, with --force if it asks for that; but if this run mends an export"
+    " or a restore, stay with it and drop: the old code would lose that state again"
 )
 LEFT_OUT = (
     "a replay at %s left out command %d, which had failed: if that changed anything first, even an id counter, later"
