@@ -517,6 +517,7 @@ HOSTILE: dict[str, Callable[[], bytes]] = {
     "links in a row": lambda: archive(
         member("d", tarfile.DIRTYPE), member("x", tarfile.SYMTYPE, "y/../../beside"), member("y", tarfile.SYMTYPE, "d")
     ),
+    "link in a link": lambda: archive(member("up", tarfile.SYMTYPE, ".."), member("up/beside", tarfile.SYMTYPE, ".")),
     "hard link": lambda: archive(member("b", tarfile.LNKTYPE, "../beside")),
     "device": lambda: archive(member("null", tarfile.CHRTYPE)),
     "pipe": lambda: archive(member("pipe", tarfile.FIFOTYPE)),

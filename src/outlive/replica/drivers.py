@@ -318,7 +318,7 @@ class DirectoryDriver:
         self._strays = strays
 
     def capture(self, sink: Sink) -> None:
-        """Write the archive. Raises `Misbehaviour` if a file changes meanwhile, or lies elsewhere."""
+        """Write the archive. Raises `Misbehaviour` if a file lies elsewhere, or changes meanwhile (see `_stamps`)."""
         deadline = Deadline()
         if strays := self._strays():
             what = f"the service writes {strays[0]} to its working directory, which no snapshot holds"
@@ -473,7 +473,10 @@ def _extract(archive: tarfile.TarFile, root: Path, later: Path) -> None:
 
 
 def _make_links(links: Sequence[tarfile.TarInfo], root: Path, later: Path) -> None:
+    names = {PurePosixPath(link.name) for link in links}
     for link in links:
+        if not names.isdisjoint(PurePosixPath(link.name).parents):
+            raise Misbehaviour(f"the state holds {link.name!r}, which would be made through another link")
         (root / link.name).symlink_to(link.linkname)
     for link in links:
         if not _ends_inside(root / link.name, root):
