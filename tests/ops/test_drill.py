@@ -124,6 +124,13 @@ def test_a_directory_that_the_settings_name_by_a_relative_path_is_known_by_its_w
     assert told.command == ["app.py", f"{told.state_dir}/a"]
 
 
+@pytest.mark.parametrize("host", ["127.0.0.2", "[::1]"])
+def test_a_stand_in_is_awaited_at_the_host_that_its_command_may_name(tmp_path: Path, host: str) -> None:
+    living = config(tmp_path, app=AppConfig(f"{host}:3001", command=["app", f"{host}:3001"], place="/srv/shop"))
+    told = drill.stand_in_config(living, tmp_path / "drill").app
+    assert (told.command[1], told.address.rpartition(":")[0]) == (f"{host}:{{port}}", host)
+
+
 @pytest.mark.parametrize("port", [8000, 9001, 7102])
 def test_a_stand_in_may_get_a_port_of_the_stopped_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, port: int
@@ -320,6 +327,13 @@ async def test_a_drill_that_is_killed_has_found_nothing(tmp_path: Path, number: 
     stand_in.send_signal(number)
     with pytest.raises(ChildProcessError, match=number.name):
         await task
+
+
+async def test_a_drill_without_room_for_its_report_blames_the_disk(tmp_path: Path) -> None:
+    living = drilled(tmp_path, NOTES)
+    home = given(living)
+    (home / drill.REPORT).symlink_to("/dev/full")
+    assert await drill.perform(living, home, "drill") == DrillReport("failed", "No space left on device")
 
 
 NEVER_DONE = """

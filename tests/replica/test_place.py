@@ -63,9 +63,12 @@ def test_what_the_service_changed_is_known(tmp_path: Path, project: Path) -> Non
     assert Place(state_dir=tmp_path).strays() == []
 
 
+@pytest.mark.parametrize("has_template", [False, True])
 @pytest.mark.parametrize("state_dir", ["app", "place/var/data"])
-def test_without_a_template_all_is_a_stray_but_for_the_state(tmp_path: Path, state_dir: str) -> None:
-    place = Place(tmp_path / "place", None, tmp_path / state_dir)
+def test_all_that_is_new_is_a_stray_but_for_the_state(
+    tmp_path: Path, project: Path, state_dir: str, has_template: bool
+) -> None:
+    place = Place(tmp_path / "place", project if has_template else None, tmp_path / state_dir)
     place.prepare()
     (tmp_path / state_dir / "kept.db").touch()
     assert place.strays() == []

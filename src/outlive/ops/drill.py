@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
 import re
 import signal
@@ -20,7 +21,7 @@ from typing import Literal
 import msgspec
 
 from outlive import limits
-from outlive.addresses import split_address
+from outlive.addresses import join_address, split_address
 from outlive.config import SidecarConfig, child_environment
 from outlive.ops import ports
 from outlive.ops.mounts import HOME
@@ -109,6 +110,8 @@ async def perform(config: SidecarConfig, home: Path, job: Job) -> DrillReport:
     if code < 0:
         name = signal_name(-code)
         raise ChildProcessError(f"its process was ended by {name}, as by `outlive kill`, or where memory runs out")
+    if code == errno.ENOSPC:
+        return DrillReport("failed", os.strerror(code))
     if code:
         return DrillReport("failed", f"the process of the drill ended with exit code {code}")
     return msgspec.json.decode((home / REPORT).read_bytes(), type=DrillReport)
@@ -161,7 +164,7 @@ def stand_in_config(config: SidecarConfig, home: Path, job: Job = "drill") -> Si
         founders=None,
         app=msgspec.structs.replace(
             app,
-            address=f"{ports.HOST}:{free.app}",
+            address=join_address(host, free.app),  # its command may name that host
             command=in_command(app.command),
             env=dict(variable.split("=", 1) for variable in variables) | {"OUTLIVE_REPLICA": home.name},
             start_seconds=step_seconds,

@@ -15,6 +15,7 @@ For a drill at r1, `work` is `r1/data/drill/work`. So `work.parents[1]` holds th
 from __future__ import annotations
 
 import asyncio
+import errno
 import itertools
 import math
 import os
@@ -71,11 +72,16 @@ def main(job: Job, home: Path, *living: str) -> None:
         show_home(Path(config.app.home))
     try:
         report = asyncio.run(_carried_out(job, config, home / WORK, living))
+        (home / REPORT).write_bytes(msgspec.json.encode(report))
     except asyncio.CancelledError:  # the service is ended by now; an exit code would count as a failed drill
         kill_leftovers(home)  # this removes its control group, as only an exit in good order would
         signal.raise_signal(signal.SIGTERM)
         raise
-    (home / REPORT).write_bytes(msgspec.json.encode(report))
+    except OSError as error:
+        if error.errno != errno.ENOSPC:
+            raise
+        kill_leftovers(home)
+        os._exit(errno.ENOSPC)  # only the exit code can tell it, and a failed flush of the output would change that
 
 
 async def _carried_out(job: Job, config: SidecarConfig, work: Path, living: Sequence[str]) -> DrillReport:

@@ -33,7 +33,7 @@ import structlog
 
 from outlive import limits
 from outlive.durable import remove_tree
-from outlive.errors import Misuse
+from outlive.errors import NetworkRefused
 from outlive.ordering import Delivered, Ordering
 from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.transfer import Transfer
@@ -50,6 +50,10 @@ NOT_COMPARED = "a copy is not compared: no snapshot of it came in time"
 OTHER_VERSION = "it found a difference, but the peer runs another version (have all replicas run the same)"
 UNCLEAR_IN_A_ROW = 2
 """After so many drills with one peer that found a difference and gave no verdict, the operator is told."""
+
+
+class _NoVerdict(Exception):
+    """A drill was held, and nothing follows from it. It is put off."""
 
 
 class Parted(NamedTuple):
@@ -170,7 +174,7 @@ class Drill:
             if self._due() and self._ready() and self._ordering.writable:
                 try:
                     await self._carry_out()
-                except (Misuse, OSError) as error:
+                except (_NoVerdict, NetworkRefused, OSError) as error:
                     log.warning("restore drill put off", why=str(error))
                     self._put_off = self._taken[-1]
 
@@ -255,7 +259,7 @@ class Drill:
     # --- what --------------------------------------------------------------------------------------------------------
 
     async def _carry_out(self) -> None:
-        """Raises Misuse or OSError if nothing can be concluded."""
+        """Raises _NoVerdict, NetworkRefused or OSError if nothing can be concluded."""
         bans, last, overdue = self._store.bans, self._taken[-1], self._overdue()
         start, end, taken_by = await self._pair(last, overdue)
         self._under_way = True
@@ -269,13 +273,13 @@ class Drill:
             self._under_way = False
             await asyncio.to_thread(remove_tree, self._stage.home)  # it may be what has filled the disk
         if bans != self._store.bans:
-            raise Misuse("snapshots were dropped meanwhile, and these may have been among them")
+            raise _NoVerdict("snapshots were dropped meanwhile, and these may have been among them")
         self._count_turn(taken_by, overdue)  # also without a verdict, or every later drill would be with this peer
         if report.difference is not None and start.manifest.version != end.manifest.version:
             report = DrillReport("unclear", OTHER_VERSION)
         if report.result == "unclear":
             self._unclear.setdefault(taken_by, deque(maxlen=UNCLEAR_IN_A_ROW)).append(report.why)
-            raise Misuse(report.why, "the next drill will tell")
+            raise _NoVerdict(f"{report.why} - the next drill will tell")
         self._unclear.pop(taken_by, None)
         self._tried = max(start.slot, last)  # after an older `start`, the same drill would be due again at once
         self._conclude(self.review(report, end), start, end, taken_by)

@@ -54,12 +54,11 @@ class Place(NamedTuple):
         """Name the files and directories that the service changed in its working directory, caches left out."""
         if self.directory is None:
             return []
-        now = _files(self.directory)
-        if self.template is None:
-            return sorted(name for name in now if not self._is_of_state_dir(self.directory / name))
-        before = _files(self.template)
+        before, now = {} if self.template is None else _files(self.template), _files(self.directory)
         changed = {name for name in before.keys() | now.keys() if before.get(name) != now.get(name)}
-        return sorted([*changed, *_rewritten(now.keys() - changed, self.directory, self.template)])
+        if self.template is not None:
+            changed.update(_rewritten(now.keys() - changed, self.directory, self.template))
+        return sorted(name for name in changed if not self._is_of_state_dir(self.directory / name))
 
     def _is_of_state_dir(self, path: Path) -> bool:
         """Say whether a path is in the state directory, or leads there: that may lie in the working directory."""
