@@ -116,7 +116,7 @@ class Agreement:
         self.excuses = Excuses()
         self.omissions = Omissions()
         self.agreed = ledger.agreed_at_start
-        """Everything up to here has an answer that a majority gave."""
+        """Everything up to here has an answer that a majority gave, or is set aside."""
         self.executed: Index = 0
         """The last command that the present service holds, or has been spared."""
         self._me = me

@@ -74,7 +74,7 @@ DISK_FULL = problem(
 KEY_IN_FLIGHT = problem(
     409,
     "key_in_flight",
-    "The first request with this Idempotency-Key is still being executed",
+    "The first request with this Idempotency-Key is still under way",
     "try again a little later with the same key to get its answer",
     retry_after=1,
 )
@@ -398,8 +398,9 @@ class AnswerDesk:
         """Return what a second use of a request id gets; None for a first one.
 
         the first use                                                   the second gets
+        still has a client waiting here                                 409 `key_in_flight`
         may have had another answer, and an operator has to decide      504 `outcome_unknown`
-        is under way, or its answer is not compared yet                 409 `key_in_flight`
+        has an answer that is not compared yet                          409 `key_in_flight`
         was another request                                             422 `key_reused`
         was refused by a halt that is over                              OLD_HALT
         anything else                                                   the stored answer

@@ -27,8 +27,8 @@ OMISSION_HINT = (
 )
 LACKS_STATE_PAGE = "'If an export forgets state' in docs/snapshots.md"
 LACKS_STATE_HINT = (
-    "a likely cause is a snapshot that leaves state out, such as a next id; copies that were never restored may"
-    f" still hold it, so don't stop them before you have read {LACKS_STATE_PAGE}"
+    "a likely cause is a snapshot that leaves state out, such as a next id, or else a GET that changes state; copies"
+    f" that were never restored may still hold that state, so don't stop them before you have read {LACKS_STATE_PAGE}"
 )
 
 

@@ -184,7 +184,7 @@ class Majority:
         self.histories = Histories(me, lambda: self.ahead.electorate, self._settled, _parted)
         self.logs = Logs(me, lambda: self.ahead.electorate, channel.peers, ledger.outvoted)
         self._open: deque[Answered] = deque()
-        """This copy's answers that are not agreed yet; none that came while it held ANSWERS_OPEN_MAX of them."""
+        """This copy's answers that are not agreed yet, or all since it differs; the first ANSWERS_OPEN_MAX of them."""
         self.wrong = WrongMark(directory)
         self.reached = Reached(directory, ledger.outvoted)
         self._marked_at: Index = 0

@@ -187,7 +187,8 @@ class Recheck:
     def _blame_snapshots(self, trouble: Trouble) -> None:
         """Refuse writes: each further one may overwrite something."""
         self._case = None  # its file stays until the log has the result: see `watch`
-        log.error("a snapshot leaves state out, and most copies have answered without it", index=trouble.at)
+        hint = "if a GET changes state, that may be the cause instead: give it an ordered route"
+        log.error("a snapshot seems to leave out state that most copies lack", index=trouble.at, hint=hint)
         self._restorer.on_state_missing(trouble.name)
         self._majority.disown_majority(trouble, f"{trouble.why}; the likely cause: {MISSING_STATE}")
 

@@ -136,7 +136,9 @@ class Restorer:
         self._early: Slot | None = None
         """Where the next start is, if not at the newest snapshot; 0 for the beginning of the log."""
         self._failure = ""
+        """Why the last restore failed; see `failure` for how long that counts."""
         self._failed_at: Slot = 0
+        """The newest snapshot whose restore has failed."""
         self._failed_versions: set[str] = set()
         """Those that took the snapshots which were given up."""
         self._restored: Snapshot | None = None

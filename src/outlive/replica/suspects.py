@@ -221,7 +221,7 @@ class Suspects:
         """
         if index <= self._agreement.agreed or index in self._mine:
             return
-        given = self._agreement.given(index)
+        given = self._agreement.given(index)  # empty if it has no answer, else a digest or UNKNOWN
         if given == UNKNOWN:  # it has lost its answer, but peers may have counted it, so it can't say "never"
             if cause == "differs":
                 self._split = index

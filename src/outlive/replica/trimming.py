@@ -8,10 +8,10 @@ checkpoints (eight while a drill waits for a slow peer), and without drills one 
 Members that are heard hold it back to their own newest snapshot, so that a
 damaged record of theirs is still in somebody's log. Others hold nothing back, and may have to come back by a snapshot.
 
-    nothing is cut while                                  as told by           even if the disk is low
-    a restored service has answered wrongly (`misread`)   `doubts_snapshots`   yes
-    any replica has a `recheck` open                      `doubts_snapshots`   yes
-    the version is new (`grace`)                          `is_in_grace`        no
+    the log is kept while                                 as told by           and on a low disk it is
+    a restored service has answered wrongly (`misread`)   `doubts_snapshots`   kept
+    any replica has a `recheck` open                      `doubts_snapshots`   kept
+    the version is new (`grace`)                          `is_in_grace`        cut
 """
 
 from __future__ import annotations
