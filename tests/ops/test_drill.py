@@ -131,6 +131,13 @@ def test_a_stand_in_is_awaited_at_the_host_that_its_command_may_name(tmp_path: P
     assert (told.command[1], told.address.rpartition(":")[0]) == (f"{host}:{{port}}", host)
 
 
+@pytest.mark.parametrize("before", ["unix", "$ROOT", "file://127.0.0.1", r"a\n"])
+def test_a_directory_of_a_run_leads_to_the_stand_in_whatever_comes_before_it(tmp_path: Path, before: str) -> None:
+    """The run has put it where the user wrote `{dir}`."""
+    told = drill.stand_in_config(drilled(tmp_path, ["app", f"{before}{tmp_path}/app/a"]), tmp_path / "drill").app
+    assert told.command == ["app", f"{before}{told.state_dir}/a"]
+
+
 @pytest.mark.parametrize("port", [8000, 9001, 7102])
 def test_a_stand_in_may_get_a_port_of_the_stopped_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, port: int

@@ -47,9 +47,8 @@ _BEFORE_A_PORT = "|".join(
 """What shows that a number is the service's port, in words joined by NUL. In `--max-items=3000` it is none."""
 _BEFORE_AN_ARGUMENT = r"(?:^|[ \0])(?!-)[^ \0]+[ \0]"
 """A word that is no option, as in `http.server 3000`. In a variable that shows nothing: `RETRY_MS=1000 3000`."""
-_BEFORE_A_PATH = r"(?<![\w.])(?:-\w+|//localhost)?"
-"""A path starts here, also after a short option. `/data/app` is no part of `/srv/data/app.py` or `./data/app.py`.
-Anything may follow it. No rebuild resets a `{dir}.db`, but a stand-in must not write into the living copy's."""
+_BEFORE_A_PATH = re.compile(r"(?<![\w.])(?:-\w+|//localhost)?\Z")
+"""A path starts after this: anything but a name, or else a short option."""
 
 
 def why_not(config: SidecarConfig) -> str:
@@ -186,11 +185,19 @@ def _spellings(directory: str) -> tuple[str, str]:
 def _moving(before: str, port: int, places: dict[str, str]) -> Callable[[Sequence[str]], list[str]]:
     """Return what has words lead to a stand-in: by its `places`, and by `{port}` for a `port` that follows `before`."""
     own_port = re.compile(rf"({before}){port}(?![\w.-])")
-    longest_first = "|".join(map(re.escape, sorted(places, key=len, reverse=True)))  # /srv/shop-data before /srv/shop
-    own_path = re.compile(f"({_BEFORE_A_PATH})({longest_first})")
+    own_path = re.compile("|".join(map(re.escape, sorted(places, key=len, reverse=True))))  # /a/b-data before /a/b
 
     def moved(words: Sequence[str]) -> list[str]:
-        text = own_path.sub(lambda found: found[1] + places[found[2]], "\0".join(words))
+        text = own_path.sub(lambda found: found[0] if _is_in_other_path(found) else places[found[0]], "\0".join(words))
         return own_port.sub(r"\1{port}", text).split("\0") if words else []
 
     return moved
+
+
+def _is_in_other_path(found: re.Match[str]) -> bool:
+    """Say whether a directory was found by accident, as `/data/app` in `/srv/data/app.py` or `./data/app.py`.
+
+    Only so short a one can be, and none of a run is. Any other find counts, even `{dir}.db`, which no rebuild resets:
+    a stand-in must not write into the living copy's files.
+    """
+    return found[0].count("/") <= 2 and not _BEFORE_A_PATH.search(found.string, 0, found.start())
