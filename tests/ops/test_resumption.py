@@ -17,6 +17,7 @@ from outlive.config import RunConfig, SnapshotConfig
 from outlive.consensus.core import Persist
 from outlive.errors import IdentityRefused, Misuse, StorageBroken
 from outlive.ops import commands, resumption, version
+from outlive.ops.admission import Admission
 from outlive.ops.rundir import RunDirectory, Trust
 from outlive.ops.version import Version
 from outlive.replica.drill_verdict import DrillReport
@@ -36,7 +37,7 @@ class Left:
 
     def __init__(self, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.directory, self._monkeypatch = RunDirectory(path), monkeypatch
-        self.cluster = self.directory.admit(self.directory.cluster(3, "sync", "paxos"), VERSION)
+        self.cluster = Admission(self.directory).admit(self.directory.cluster(3, "sync", "paxos"), VERSION)
         self.replicas = self.directory.stopped(self.cluster)
         votes = [(slot, Vote(BALLOT, batch_of(command(slot)))) for slot in (1, 2, 3)]
         for replica, slot in zip(self.replicas, (2, 2, 1), strict=True):
@@ -69,7 +70,7 @@ def test_a_deploy_that_is_refused_anyway_waits_for_no_check(left: Left, monkeypa
     run, changed = RunConfig(snapshot=SnapshotConfig(driver="http")), Version(["two"], {})
     cluster = resumption.Resumption(run, left.directory, print, None).prepare(left.cluster, changed, keep_log=False)
     with pytest.raises(IdentityRefused, match="answered writes could vanish"):
-        left.directory.admit(cluster, changed)
+        Admission(left.directory).admit(cluster, changed)
 
 
 def test_a_snapshot_is_trusted_even_if_the_check_can_tell_nothing(left: Left) -> None:

@@ -17,7 +17,7 @@ for all copies: one that started elsewhere would part from the others. The steps
     it has passed, and a majority has it             those whose own differs get it, unless it may lack a request
     --keep-log, and the last snapshot is sound       the new version is refused if its replay comes to something else
 
-A deploy takes only the check and the refusals from here. The rest is in `rundir.RunDirectory.admit`.
+A deploy takes only the check and the refusals from here. The rest is in `admission`.
 """
 
 from __future__ import annotations
@@ -195,7 +195,7 @@ class Resumption:
         """Return the result of the cross-check; empty if there was nothing to check."""
         replicas, last = self._directory.stopped(cluster), cluster.versions[0].digest
         if is_deploy and requests_at_stake(replicas):
-            return ""  # `RunDirectory.admit` refuses that whatever a check finds, so nobody has to wait for one
+            return ""  # `Admission.admit` refuses that whatever a check finds, so nobody has to wait for one
         report = check_snapshots(startable(replicas), last, self._run, self._note, drops_log=is_deploy)
         self.unchecked = unchecked(report)
         if report is not None and report.result == "unlike_log" and self._trust != "snapshot":

@@ -21,7 +21,7 @@ import os
 import shutil
 import time
 import uuid
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Literal
 
@@ -34,19 +34,9 @@ from outlive.errors import Broken, IdentityRefused, Misuse, NetworkRefused, NoRu
 from outlive.ops.version import (
     Stopped,
     Version,
-    drop_place,
     mark_for_rebuild,
-    most_alike,
-    move_own_state,
-    newest_snapshot,
-    overwritten,
-    requests_at_stake,
-    share_agreed_snapshot,
-    start_anew,
     unused,
 )
-from outlive.replica.drill_verdict import not_taken_back
-from outlive.replica.place import Place
 from outlive.storage import Identity
 from outlive.storage.identity import LOCK_NAME as DATA_LOCK_NAME
 from outlive.storage.identity import MARKER_NAME, claimed_epoch, is_in_use
@@ -59,7 +49,6 @@ Trust = Literal["log", "snapshot"]
 CLUSTER_NAME = "cluster.json"
 KILL_SECONDS_MAX = 2.0
 STARTING_HINT = "try again once it has printed its addresses; the check of a snapshot may take a while"
-THEIR_VERSION = "the version that took them ran"
 
 
 class RunInfo(msgspec.Struct, frozen=True):
@@ -116,14 +105,6 @@ class RunDirectory:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.kept: Path | None = None
-        """Where the log and the snapshots of the version before are, if this run has exchanged it."""
-        self.kept_earlier: Path | None = None
-        """The same for the last version that took writes, if the one before took none: it may never have come up."""
-        self.is_rollback = False
-        """That exchange has brought back the version of the last snapshot."""
-        self.warnings: list[str] = []
-        """What the operator should check after that exchange."""
         self._lock: IO[bytes] | None = None
 
     @property
@@ -274,186 +255,6 @@ class RunDirectory:
             raise Misuse(f"{risk} - {self.path}", f"{cure}, add --keep-log in a run that is no deploy")
         return risk
 
-    def admit(
-        self,
-        cluster: ClusterInfo,
-        version: Version,
-        *,
-        keep_log: bool = False,
-        ignored: Sequence[str] = (),
-        contract: bool = False,
-    ) -> ClusterInfo:
-        """The cluster, with this version of the service on record from now on.
-
-        Raises IdentityRefused if requests that another one answered may have to be executed again, unless the user says
-        by `keep_log` that this makes no difference. `ignored` are places in which snapshots may differ. A `contract`
-        service keeps its own state.
-        """
-        if cluster.versions[:1] == [version]:
-            return cluster
-        if way_back := self._way_back(cluster, version):
-            self.warnings.append(f"another version has run since, so check that it lost nothing; {way_back}")
-        if cluster.versions and not cluster.files and all(one.is_unused() for one in self.stopped(cluster)):
-            self.warnings += start_anew(self.stopped(cluster), contract=contract)
-        elif cluster.versions and not keep_log:
-            change = cluster.versions[0].change_to(version)
-            self._refuse_if_lacking(cluster, change, ignored, way_back)
-            self._refuse_if_doubted(cluster, change, version)
-            self._refuse_if_at_stake(cluster, change, version)
-            self._refuse_if_unmigrated(cluster, version)
-            if (earlier := self._earlier_version(cluster)) not in (None, version.digest):
-                self.kept_earlier = self._left_by(cluster, earlier)
-            self.is_rollback = earlier == version.digest
-            self._close_log(cluster, ignored)
-        elif cluster.versions and not cluster.files:
-            self._keep_log(cluster, ignored, contract=contract)
-        for home in self.path.glob("r[0-9]*"):
-            if warning := drop_place(home, self.project, contract=contract):
-                self.warnings.append(f"{home.name}: {warning}")
-        cluster = msgspec.structs.replace(cluster, versions=[version], may_have_migrated=False)
-        self.remember(cluster)
-        return cluster
-
-    def _way_back(self, cluster: ClusterInfo, version: Version) -> str:
-        """Name the data that this version left at a deploy, if a later one has taken a snapshot since."""
-        left = self._left_by(cluster, version.digest)
-        if left is None or self._earlier_version(cluster) == version.digest:
-            return ""
-        return f"for the state that this version left, without the writes since, use --data-dir {left}"
-
-    def _left_by(self, cluster: ClusterInfo, digest: str | None) -> Path | None:
-        """Return the last `before-N` of the version with that digest."""
-        left = (path for path, theirs in self._versions_left(cluster) if theirs.digest == digest)
-        return max(left, key=lambda path: (len(path.name), path.name), default=None)
-
-    def _versions_left(self, cluster: ClusterInfo) -> Iterator[tuple[Path, Version]]:
-        """Yield each `before-N` of this cluster, with the version that left it."""
-        for path in self.path.glob("before-*"):
-            try:
-                known = RunDirectory(path).known_cluster()
-            except (Broken, OSError):
-                continue  # it can't be run either
-            if known is not None and known.cluster == cluster.cluster and known.versions:
-                yield path, known.versions[0]
-
-    def _refuse_if_lacking(self, cluster: ClusterInfo, change: str, ignored: Sequence[str], way_back: str) -> None:
-        """Raise IdentityRefused if the newest snapshot of any replica is known to leave state out.
-
-        Two versions may have taken one at the same index, and the deploy hands on what most replicas have.
-        """
-        replicas = self.stopped(cluster)
-        newest = filter(None, (replica.snapshot() for replica in replicas))
-        takers = {snapshot.manifest.version or cluster.versions[0].digest for snapshot in newest}
-        known = (one.misread(by, ignored).found for by in takers or [cluster.versions[0].digest] for one in replicas)
-        if found := next(filter(None, known), None):
-            mend = (
-                "first mend only the export or the restore of that version (keep any migration in it), run it with"
-                " --keep-log, and write once (if writes are refused, drop the dead letter before); it gets back what"
-                " the log still holds; if that place holds no state, run the last version once with that flag"
-                f"{self._how_to_undo()}"
-            )
-            if found.version != cluster.versions[0].digest:
-                mend = (
-                    "an earlier version took those; if the last one has mended the export, run it once more, write"
-                    " once, and end it with `outlive stop`; to go back to the version before it, add --keep-log"
-                )
-            raise IdentityRefused(
-                f"{change}, and the snapshots leave state out: {not_taken_back(found.read).why} - {self.path}",
-                f"if this version answers the requests since alike, add --keep-log; {way_back}" if way_back else mend,
-            )
-
-    def _how_to_undo(self) -> str:
-        undo = "; to undo a deploy and all writes since, give the newest before-N in there as --data-dir"
-        return undo if any(self.path.glob("before-*")) else ""
-
-    def _refuse_if_doubted(self, cluster: ClusterInfo, change: str, version: Version) -> None:
-        """Raise IdentityRefused if a restore or a drill has failed, except in a deploy which this version undoes."""
-        if cluster.snapshots_doubted and not self._undoes_deploy(cluster, version):
-            earlier = self._earlier_version(cluster)
-            before = next((one for _, one in self._versions_left(cluster) if one.digest == earlier), version)
-            way_back = (
-                "" if before == version else f"; nor is this a rollback: {before.change_to(version, THEIR_VERSION)}"
-            )
-            raise IdentityRefused(
-                f"{change}, and the snapshots have failed a restore or a drill{way_back} - {self.path}",
-                "if this change mends that, and answers requests as the last version did, add --keep-log; otherwise run"
-                " the last version once more, with the flag that mends it if there is one, drop the dead letter if"
-                f" writes are refused, and write once{self._how_to_undo()}; `outlive logs` says what failed",
-            )
-
-    def _undoes_deploy(self, cluster: ClusterInfo, version: Version) -> bool:
-        """Say whether this version took the snapshot at which all logs start, and nobody has taken one since."""
-        if self._earlier_version(cluster) != version.digest:
-            return False
-        return all(one.held() and one.held()[0].slot == one.log_start() for one in self.stopped(cluster))
-
-    def _refuse_if_at_stake(self, cluster: ClusterInfo, change: str, version: Version) -> None:
-        """Raise IdentityRefused unless snapshots stand for all of the log."""
-        replicas = self.stopped(cluster)
-        if requests := requests_at_stake(replicas):
-            bare, replace = [one.name for one in replicas if requests_at_stake(replicas, at=[one])], ""
-            if 0 < len(bare) < len(replicas):
-                change += f", there is no sound last snapshot at {' and '.join(bare)}"
-                replace = f"; if {bare[0]} does not come up for that, run `outlive members replace {bare[0]}` first"
-            left = self._left_by(cluster, version.digest)
-            rollback = (
-                "this is a rollback: if this version answers and stores alike what the last one has executed, add"
-                " --keep-log (writes that Outlive refused don't count; drop their dead letter afterwards); else have"
-                f" the last one take a last snapshot{replace}; or use --data-dir {left}, which lacks the writes since"
-            )
-            deploy = (
-                "if it answers and stores them alike, failed ones too, add --keep-log; else have the old version take a"
-                f" last snapshot (docs/new-version.md){replace}; --fresh drops them"
-            )
-            raise IdentityRefused(
-                f"{change}, and what was asked since (commands: {requests}) would be executed again by other rules:"
-                f" answered writes could vanish - {self.path}",
-                rollback if left else deploy,
-            )
-
-    def _refuse_if_unmigrated(self, cluster: ClusterInfo, version: Version) -> None:
-        """Raise IdentityRefused if this version would get a state that it may not know.
-
-        A version that takes no write takes no snapshot, so what it has migrated is in none.
-        """
-        if cluster.may_have_migrated and self._earlier_version(cluster) not in (None, version.digest):
-            raise IdentityRefused(
-                "the last version may have migrated the state or rolled it back, but took no write and so no snapshot:"
-                f" this one would get the state from before that - {self.path}",
-                "if this one takes the older state, as a mend of a restore that lost data does, add --keep-log; else,"
-                " if the last version's data is sound, run it, write once, and stop it",
-            )
-
-    def _earlier_version(self, cluster: ClusterInfo) -> str | None:
-        """Return the version that took the newest snapshot, if that is not the one that ran last.
-
-        That one may have migrated the state since, even if it never came up.
-        """
-        newest = newest_snapshot(self.stopped(cluster))
-        taken_by = newest.manifest.version if newest else ""
-        return None if taken_by in ("", cluster.versions[0].digest) else taken_by
-
-    def _keep_log(self, cluster: ClusterInfo, ignored: Sequence[str], *, contract: bool) -> None:
-        """Have all copies of another version begin with the same state, as far as they agree on one."""
-        replicas = self.stopped(cluster)
-        if contract and self._earlier_version(cluster) is not None:
-            self.kept = self.copy_logs(cluster, replicas)
-            _have_restored(replicas, self.kept)
-        share_agreed_snapshot(replicas, ignored)
-
-    def _close_log(self, cluster: ClusterInfo, ignored: Sequence[str]) -> None:
-        """Leave only snapshots of what another version was asked; all as it was is kept beside them."""
-        replicas = self.stopped(cluster)
-        if all(replica.snapshot() for replica in replicas):
-            self.kept = self.copy_logs(cluster, replicas)
-            source, parted = most_alike(replicas, ignored)
-            self.warnings += overwritten(source, parted, self.kept)
-            _have_restored(replicas if self._earlier_version(cluster) else [*parted], self.kept)
-            for replica in replicas:
-                replica.keep_only_snapshot_of(source)
-            for replica in replicas:
-                replica.drop_log()
-
     def stopped(self, cluster: ClusterInfo) -> list[Stopped]:
         """The logs and snapshots of the members, while none of them runs."""
         return [
@@ -578,20 +379,6 @@ def _earlier_runs(directory: Path) -> Iterator[Path]:
     for before in filter(is_run_directory, sorted(directory.glob("before-*"))):
         yield before
         yield from _earlier_runs(before)
-
-
-def _have_restored(replicas: Sequence[Stopped], kept: Path) -> None:
-    """Have these copies restored, and keep what their services had.
-
-    One without files in `kept` is restored there too. Its state may be in a server, where the next version changes it.
-    """
-    homes = {replica.name: replica.directory.parent for replica in replicas}
-    for old in kept.glob("r[0-9]*"):
-        if old.name in homes:
-            move_own_state(homes[old.name], old)
-        place = Place(old / "place", RunDirectory(kept.parent).project, old / "app")
-        if not (place.uses_state_dir() or ((old / "place").exists() and place.strays())):
-            mark_for_rebuild(old)
 
 
 def is_run_directory(path: Path) -> bool:

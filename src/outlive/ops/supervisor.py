@@ -29,6 +29,7 @@ from outlive.errors import Misuse, OutliveError, StorageBroken
 from outlive.files.own import claim, refuse_without_room
 from outlive.intercept.server import HttpServer
 from outlive.ops import client, layout, ports
+from outlive.ops.admission import Admission
 from outlive.ops.changes import Changes
 from outlive.ops.child import FINAL_CODES, Child
 from outlive.ops.control import Control
@@ -151,17 +152,18 @@ class Supervisor:
             cluster = self._resumption.prepare(cluster, version, keep_log=keep_log)
         if keep_log and not run.files:  # also if it is on record: its service may not have come up the first time
             self._resumption.check_kept_log(cluster, version, self._draft_configs(cluster, version, draft, plan))
-        cluster = directory.admit(cluster, version, keep_log=keep_log, ignored=ignored, contract=contract)
+        admission = Admission(directory)
+        cluster = admission.admit(cluster, version, keep_log=keep_log, ignored=ignored, contract=contract)
         if cluster.left_at is not None:
             lacks = f"whatever was written in {directory.path.parent} since, or in another before-N"
             note(f"this data was left at a deploy, and lacks {lacks}")
-        if directory.is_rollback:
+        if admission.is_rollback:
             note("this version goes on from its own last snapshot; the one in between took no write")
-        elif directory.kept is not None:
-            note(f"another version goes on; the one before can be run with --data-dir {directory.kept}")
-        if directory.kept_earlier is not None:
-            note(f"that one took no write; the last that did can be run with --data-dir {directory.kept_earlier}")
-        for warning in directory.warnings:
+        elif admission.kept is not None:
+            note(f"another version goes on; the one before can be run with --data-dir {admission.kept}")
+        if admission.kept_earlier is not None:
+            note(f"that one took no write; the last that did can be run with --data-dir {admission.kept_earlier}")
+        for warning in admission.warnings:
             note(f"warning: {warning}")
         return cluster
 

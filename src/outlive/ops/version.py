@@ -2,7 +2,7 @@
 
 A copy of the service is rebuilt by executing the log again. Another version would do so by its own rules, and writes
 that were answered could vanish without a word. So command and files stand beside the log, and a run with others is
-refused (`rundir.RunDirectory.admit`) while there is anything that may have to be executed again. Where snapshots stand
+refused (`admission.Admission`) while there is anything that may have to be executed again. Where snapshots stand
 for all of the log, it is dropped, since a newcomer, or a copy whose snapshot fails, would execute it all the same.
 """
 
