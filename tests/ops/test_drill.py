@@ -380,6 +380,12 @@ def test_a_stand_in_may_name_its_own_directory_and_port_in_an_answer(replica: st
     assert not pattern.search(b"127.0.0.1:5001 localhost:30010"), "an export may forget which of those are taken"
 
 
+@pytest.mark.parametrize("host", ["127.0.0.2", "[::1]"])
+def test_a_stand_in_may_name_its_own_address_at_any_host(host: str) -> None:
+    pattern = homes(Path("/var/lib/bank/data/drill/work"), [f"{host}:4001", "127.0.0.1:8000"])
+    assert pattern.sub(b"", f"http://{host}:4001/7".encode()) == b"http:///7"
+
+
 def test_no_stand_in_gets_a_state_that_leads_into_the_living_copy() -> None:
     host, state = Path("/var/lib/shop"), [b'{"file": "/var/lib/s', b'hop/app/a"}']
     assert living_path(host, state, [f"{host}/app"]) == "/var/lib/shop/app"
@@ -440,6 +446,25 @@ async def test_the_settings_say_which_paths_lead_into_the_living_copy(tmp_path: 
     lay_out_log(home)
     found = await drill.perform(msgspec.structs.replace(living, app=app), home, "drill")
     assert (found.result, f"names {path}," in found.why) == (result, result == "failed")
+
+
+async def test_a_path_into_the_living_copy_may_be_only_in_the_later_snapshot(tmp_path: Path) -> None:
+    """A stand-in gets that one too, if the states differ."""
+    living = drilled(tmp_path, NOTES)
+    home = Path(living.data_dir) / "drill"
+    store = SnapshotStore(home / WORK, living.cluster)
+    for index, text in ((2, "a"), (5, f"{living.app.state_dir}/a")):
+        made(store, index, json.dumps([{"text": text}]).encode(), cluster=living.cluster)
+    lay_out_log(home)
+    found = await drill.perform(living, home, "drill")
+    assert (found.result, f"names {living.app.state_dir}," in found.why) == ("failed", True)
+
+
+async def test_a_variable_that_is_no_text_fails_the_drill(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    living = drilled(tmp_path, NOTES)
+    monkeypatch.setenv("NOTE", f"caf\udce9 {living.app.address}")
+    found = await drill.perform(living, given(living), "drill")
+    assert (found.result, "not UTF-8" in found.why) == ("failed", True)
 
 
 async def test_the_data_directory_may_be_relative(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

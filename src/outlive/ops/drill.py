@@ -80,7 +80,10 @@ async def perform(config: SidecarConfig, home: Path, job: Job) -> DrillReport:
 
     It gives way to other processes, except in a cross-check: one that runs out of time finds nothing.
     """
-    (home / SETTINGS).write_text(dump(stand_in_config(config, home, job)))
+    try:
+        (home / SETTINGS).write_bytes(dump(stand_in_config(config, home, job)).encode())
+    except UnicodeEncodeError:  # the settings were read as UTF-8, so it is a variable that was added to them
+        return DrillReport("failed", "a variable that names this copy's port or directory is not UTF-8")
     output = home.with_suffix(".log")
     parent = os.getpid()
 

@@ -107,7 +107,7 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path, living: Sequ
         return await _cross_checked(stand_in, given, replica, config)
     end, start = given  # newest first
     entries = copied_log(work)
-    data = itertools.chain(start.service(), (entry.batch.payload for entry in entries))
+    data = itertools.chain(start.service(), end.service(), (entry.batch.payload for entry in entries))
     if config.app.home is None and (path := living_path(work.parents[2], data, directories)):
         return DrillReport("failed", LEADS_TO_LIVING % path)
     return await carry_out(stand_in, start, end, entries, copied_errors(work))
@@ -208,15 +208,17 @@ def _start_of_newcomer(end: Snapshot, given: Sequence[Snapshot], log_start: Slot
     return first if is_near and (first or not log_start) else _start_for(end, given, log_start, CHECKED_COMMANDS)
 
 
-def homes(work: Path, addresses: Iterable[str]) -> re.Pattern[bytes]:
+def homes(work: Path, addresses: Sequence[str]) -> re.Pattern[bytes]:
     """Return what matches the directory of this stand-in, and of a living copy here or in the same run.
 
-    It matches the ports of `addresses` on loopback too, but no others: a service may hand those out as its data.
+    It matches `addresses` too, also as those of localhost. It matches no other port: that may be the service's data.
     """
     own, replica = work.parent, work.parents[2]
     own_path, replica_path, run = (re.escape(os.fsencode(path)) for path in (own, replica, replica.parent))
+    named = {"localhost", "127.0.0.1", *(address.rpartition(":")[0] for address in addresses)}
+    hosts = b"|".join(re.escape(host.encode()) for host in named)
     ports = b"|".join(b"%d" % split_address(address)[1] for address in addresses)
-    return re.compile(rb"%b|%b/r\d+|%b|(?:localhost|127\.0\.0\.1):(?:%b)(?!\d)" % (own_path, run, replica_path, ports))
+    return re.compile(rb"%b|%b/r\d+|%b|(?:%b):(?:%b)(?!\d)" % (own_path, run, replica_path, hosts, ports))
 
 
 if __name__ == "__main__":
