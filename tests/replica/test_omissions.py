@@ -45,6 +45,16 @@ def test_what_fails_in_another_way_is_tried_once_more(agreed: int, ours: int) ->
     assert [replay(omissions, {1: (agreed, ours)}) for _ in range(2)] == [[], [1]]
 
 
+def test_a_retrial_gives_what_was_left_out_one_more_try() -> None:
+    omissions = Omissions()
+    assert replay(omissions, {7: (500, 200), 8: (503, 200)}) == [7, 8]
+    omissions.doubt(20)
+    omissions.restart(6)
+    assert replay(omissions, {7: (500, 500), 8: (503, 200)}) == [8]
+    omissions.doubt(20)  # the log is read again
+    assert replay(omissions, {7: (500, 500), 8: (503, 200)}) == [8]
+
+
 def test_a_503_here_is_never_a_reason() -> None:
     """This copy may be loading."""
     omissions = Omissions()

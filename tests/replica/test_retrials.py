@@ -11,7 +11,7 @@ from tests.replica.parts import command, until
 from tests.replica.three import ONE, THREE, TWO, Three
 
 from outlive import limits
-from outlive.replica.answers import DIGEST_BYTES, NOT_EXECUTED, UNKNOWN, without_fields
+from outlive.replica.answers import DIGEST_BYTES, NOT_EXECUTED, SAID_503, UNKNOWN, without_fields
 from outlive.replica.majority import RETRIED
 from outlive.replica.notes import FOR_EVER, NEVER, Resume, SetAside, note_command
 from outlive.replica.retrials import IN_A_REPLAY, Retrial
@@ -124,6 +124,15 @@ async def test_copies_that_agree_go_on_and_who_differs_is_rebuilt(resumed: Three
     halting = resumed.views[ONE].rulings.halting
     assert halting is not None
     assert (halting.blamed, halting.since) == (4, 2), "the next word of an operator has all begin there again"
+
+
+async def test_a_drop_has_a_copy_try_again_what_it_has_left_out(resumed: Three) -> None:
+    """Its one success there may have been an accident, and the reason why it differed."""
+    omissions = resumed.views[ONE].agreement.omissions
+    omissions._chosen.add(1)
+    omissions.leave_out(1, 503)
+    execute_anew(resumed, ONE, b"now")
+    assert not omissions.failure_for(1, SAID_503)
 
 
 async def test_copies_that_still_differ_refuse_writes_because_of_the_same_command(resumed: Three) -> None:

@@ -573,6 +573,7 @@ class Majority:
         if first <= self.ahead.trimmed:
             log.warning("old answers are not compared anew", index=first, why="the log starts after them")
         self.on_drop_unproven(first, last)
+        self.agreement.omissions.doubt(last)
         self._rebuild_if_sent(max(first, self.ahead.trimmed + 1), RETRIED)
 
     def _rebuild_if_sent(self, index: Index, why: str) -> None:

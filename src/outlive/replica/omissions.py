@@ -24,8 +24,9 @@ here can tell whether it had one. That is why the operator is warned (`Majority.
 A copy's own earlier 5xx counts the same while nothing is agreed there, for it may not answer twice (`failure_for`).
 A success whose answer broke off is no failure, though its client got 502 (`broken_off`).
 
-The choice is not on disk: a replay finds it again. A `contract` service that can't be emptied has no second replay.
-It is spared the failures that it has seen itself, without a try (`Starter._leave_out_failures`).
+The choice is not on disk, and an operator's drop undoes it (`doubt`): a replay finds it again. A `contract` service
+that can't be emptied has no second replay. It is spared the failures that it has seen itself, without a try
+(`Starter._leave_out_failures`).
 """
 
 from __future__ import annotations
@@ -83,6 +84,9 @@ class Omissions:
         """Findings that may have been accidents, and were given one more replay."""
         self._left_out: dict[Index, int] = {}
         """All of `_chosen`, and what a `contract` service is spared without a try; with the status of the failure."""
+        self._doubted_until: Index = 0
+        """Where the last retrial ends that has put `_chosen` in doubt."""
+        self._is_in_doubt = False
 
     def failure_for(self, index: Index, on_record: bytes) -> bytes:
         """Return the failure that stands for a command which is left out; nothing if it is to be executed.
@@ -124,8 +128,19 @@ class Omissions:
         """Say whether the present replay has a finding at this command, so that a later one may leave it out."""
         return index in self._found
 
+    def doubt(self, last: Index) -> None:
+        """Have the next replay execute all again, once for the retrial that ends at `last`.
+
+        A success here may have been an accident, and leaving it out the very reason why writes were refused.
+        """
+        if last > self._doubted_until:
+            self._doubted_until, self._is_in_doubt = last, True
+
     def restart(self, start: Index) -> None:
         """Decide on the findings of the last replay. The next one begins after the command at `start`."""
+        if self._is_in_doubt:
+            self._left_out = {index: status for index, status in self._left_out.items() if index not in self._chosen}
+            self._chosen, self._is_in_doubt = set(), False
         found, self._found = self._found, {}
         statuses = {index: finding.status for index, finding in found.items()}
         for index in sorted(choose(statuses, (status for at, status in self._left_out.items() if at > start))):
