@@ -20,6 +20,7 @@ service does by chance can't be kept the same.
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -154,9 +155,10 @@ class Rulings:
 
     def next_set_aside(self, first: Index) -> Index:
         """Return the first command from `first` on that is set aside; FOR_EVER if none is."""
-        if first > self._last_single:  # asked several times for each command, so old letters must not cost anything
-            return self.halts.next(first) if self.halts else FOR_EVER
-        return min((*(index for index in self._single if index >= first), self.halts.next(first)))
+        singles, halted = self._single_indices, self.halts.next(first) if self.halts else FOR_EVER
+        if not singles or first > singles[-1]:  # the usual case, and it is asked several times for each command
+            return halted
+        return min(singles[bisect_left(singles, first)], halted)
 
     def has_to_answer_anew(self, last: Index) -> bool:
         """Say whether a service that has executed the log up to `last` may hold what came of old answers."""
@@ -207,7 +209,8 @@ class Rulings:
         """By command, the first that each replica has made."""
         self._single: dict[Index, Ruling] = {}
         """Commands that are set aside on their own, so that the writes after them go on."""
-        self._last_single: Index = 0
+        self._single_indices: list[Index] = []
+        """Their indices, ascending."""
         self.halts = Halts(self._before.letters.values())
         self._set_aside_notes: set[Index] = set()
         """Of the notes in `retrials`, those that set a command aside. The others end a halt."""
@@ -348,7 +351,7 @@ class Rulings:
             self.halts.begin(ruling.blamed, ruling)
         else:
             self._single[ruling.blamed] = ruling
-            self._last_single = max(self._last_single, ruling.blamed)
+            insort(self._single_indices, ruling.blamed)
         if self.fatal is not None and self.fatal.index == ruling.blamed:
             self.fatal = None
         if not self._agreement.was_not_executed(ruling.blamed):  # each new sidecar reads the log again
