@@ -25,6 +25,7 @@ from outlive.ops.rundir import RunDirectory
         (("run", "--port", "x", "--", "true"), 2, "Input should be a valid integer"),
         (("run",), 2, "no service to run - command line - end it with `-- CMD`"),
         (("run", "--", "no-such-program"), 2, "no such program: no-such-program"),
+        (("run", "--", "sleep", "caf\udce9"), 2, r"not UTF-8: caf\xe9"),
         (("run", "--", "PORT=3 node a.js"), 2, "put `env` before variables"),
         (("run", "--storage", "fast", "--", "true"), 2, "'--storage': 'fast' is not one of 'sync', 'async', 'memory'"),
         (
@@ -227,6 +228,15 @@ def test_the_reader_may_leave(home: Path) -> None:
         logs.stdout.close()
         assert logs.stderr.read() == ""
         assert logs.wait(10) == 1
+
+
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+def test_a_full_disk_is_told_in_one_line(home: Path, unbuffered: str) -> None:
+    command, environment = [sys.executable, "-m", "outlive", "config", "show"], {"PYTHONUNBUFFERED": unbuffered}
+    with Path("/dev/full").open("w") as full:
+        done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, env=os.environ | environment)
+    (line,) = done.stderr.splitlines()
+    assert (done.returncode, line.startswith("error: No space left on device - ")) == (4, True)
 
 
 def test_a_file_that_vanishes_midway_is_named_in_one_line(

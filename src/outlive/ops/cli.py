@@ -7,13 +7,17 @@ months beside every replica and needs none of it.
 from __future__ import annotations
 
 import contextlib
+import errno
 import gc
 import os
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+from outlive.durable import as_text
 from outlive.errors import Misuse, OutliveError, StorageBroken
+
+_DISK_FAULTS = (errno.ENOSPC, errno.EDQUOT, errno.EIO)
 
 
 def main() -> None:
@@ -24,7 +28,9 @@ def main() -> None:
     try:
         if not __debug__:
             raise Misuse("python -O leaves out the checks that keep replicas equal", "run outlive without it")
+        _refuse_other_than_text(arguments)
         code = _dispatch(arguments)
+        sys.stdout.flush()  # at the exit, its error could no longer be told in one line
     except OutliveError as error:
         if debug:
             raise
@@ -32,14 +38,33 @@ def main() -> None:
     except KeyboardInterrupt:
         code = 130
     except BrokenPipeError:
-        # The reader of our output went away, as `head` does; the interpreter must not try to flush into the pipe again.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        _drop_output()  # its reader went away, as `head` does
         code = 1
     except OSError as error:
-        if debug or error.filename is None:
+        if debug or (error.filename is None and error.errno not in _DISK_FAULTS):
             raise
-        code = _tell(StorageBroken(f"{error.strerror} - {error.filename}", "check that path and its disk"))
+        code = _tell(_disk_fault(error))
     sys.exit(code)
+
+
+def _refuse_other_than_text(arguments: list[str]) -> None:
+    """Settings and records are UTF-8, and so could not hold such a word."""
+    for word in arguments:
+        if (text := as_text(word)) != word:
+            raise Misuse(f"this word is not UTF-8: {text} - command line", "rename it, or give it inside a script")
+
+
+def _disk_fault(error: OSError) -> StorageBroken:
+    """A write to an open file fails without naming it."""
+    if error.filename is not None:
+        return StorageBroken(f"{error.strerror} - {error.filename}", "check that path and its disk")
+    _drop_output()
+    return StorageBroken(str(error.strerror), "check the disks of the data directory and of this command's output")
+
+
+def _drop_output() -> None:
+    """Keep the interpreter from failing once more, when it flushes at its exit."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 def _dispatch(arguments: list[str]) -> int:
