@@ -133,3 +133,11 @@ def test_a_front_that_is_taken_cannot_be_reserved() -> None:
         pytest.raises(NetworkRefused, match=rf"\(pid {os.getpid()}\)"),
     ):
         ports.reserve(holder.getsockname()[1])
+
+
+def test_no_port_is_picked_that_another_run_was_given(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its replica may not listen yet, or be down."""
+    given = ports.plan(run_of(1, app_port=free_port() - 1), [1]).replicas[1].app
+    offered = itertools.chain([given], iter(free_port, None))
+    monkeypatch.setattr("random.randrange", lambda *_: next(offered))
+    assert given not in ports.pick()

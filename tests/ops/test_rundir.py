@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from tests.storage.spoiling import BALLOT, value
 from outlive.consensus.core import Persist
 from outlive.errors import IdentityRefused, Misuse, NetworkRefused, StorageBroken
 from outlive.ops.admission import Admission
-from outlive.ops.rundir import RunDirectory, RunInfo
+from outlive.ops.rundir import LOCK_NAME, RunDirectory, RunInfo
 from outlive.ops.version import Stopped, Version
 from outlive.storage import Identity
 from outlive.storage.lmdb import LmdbStore
@@ -34,6 +35,16 @@ def test_a_second_run_is_refused_by_the_pid_of_the_first(tmp_path: Path) -> None
     assert not second.is_held()
     second.claim()
     second.release()
+
+
+def test_a_command_that_looks_for_a_run_is_not_taken_for_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    directory = RunDirectory(tmp_path)
+    with (tmp_path / LOCK_NAME).open("wb") as probe:
+        fcntl.flock(probe, fcntl.LOCK_SH)
+        monkeypatch.setattr("time.sleep", lambda _: probe.close())
+        directory.claim()
+    assert directory.is_held()
+    directory.release()
 
 
 def test_a_run_that_has_gone_back_to_an_earlier_version_is_named(tmp_path: Path) -> None:

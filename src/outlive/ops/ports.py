@@ -6,8 +6,8 @@ instead, and so does a replica that comes later. Peer listeners are always picke
 them, and each start writes them anew.
 
 Ports are picked below the kernel's ephemeral range: a port inside it may be taken as the near end of some outgoing
-connection while its replica is down, and the replica could not come back. Two runs never pick the same port: each
-claims what it picks, by a socket that other programs take no notice of.
+connection while its replica is down, and the replica could not come back. A run picks no port of another: each
+claims all of its own, by a socket that other programs take no notice of.
 """
 
 from __future__ import annotations
@@ -60,7 +60,10 @@ def plan(run: RunConfig, numbers: Sequence[int]) -> PortPlan:
     Raises NetworkRefused naming each port that is taken, and its holder.
     """
     refuse_taken(run, numbers)
-    free = iter(_free_ports(2 + 5 * len(numbers), avoid={*_of_run(run, numbers)}))
+    given = {*_of_run(run, numbers)}
+    for each in given:  # another run would find it free while its replica starts, or is down
+        _claim(each)
+    free = iter(_free_ports(2 + 5 * len(numbers), avoid=given))
 
     def port(base: int, i: int) -> int:
         return base + i if base else next(free)

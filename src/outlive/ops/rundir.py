@@ -131,7 +131,7 @@ class RunDirectory:
         except OSError as error:
             raise StorageBroken(f"{error.strerror} - {self.path}", "give a writable --data-dir") from error
         try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            self._take(lock)
         except BlockingIOError as error:
             lock.seek(0)
             holder = lock.read(32).decode(errors="replace").strip()
@@ -145,6 +145,16 @@ class RunDirectory:
         lock.flush()
         self._lock = lock
         (self.path / "run.json").unlink(missing_ok=True)
+
+    def _take(self, lock: IO[bytes]) -> None:
+        """Raises BlockingIOError if a supervisor has it. A command that only asks for one has it for a moment."""
+        while True:
+            try:
+                return fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                if self.is_held():
+                    raise
+            time.sleep(limits.SWEEP_SECONDS)
 
     def cluster(self, replicas: int, storage: str, consensus: str, *, fresh: bool = False) -> ClusterInfo:
         """The cluster, made at its first run; raises IdentityRefused when the directory was made for another.
