@@ -103,7 +103,9 @@ def test_kill_pause_and_resume_from_the_command_line(counter: Cluster) -> None:
         assert done.returncode == 0, done.stderr
         assert ("clients that land there wait" in done.stderr) == (arguments[0] == "pause")
     assert "a paused replica leads no longer" in outlive("resume", "leader", *where).stderr
+    assert outlive("kill", "r2", "r9", *where).stderr.startswith("error: no replica r9")
     counter.settled()
     after = counter.replica("r3")
     assert after.app_pid != before.app_pid
     assert after.sidecar_pid == before.sidecar_pid
+    assert outlive("kill", "r2", "r3", "--app", *where).stderr == "r2: kill app\nr3: kill app\n"

@@ -275,22 +275,22 @@ def logs(
 
 @app.command()
 def kill(
-    replica: Replica,
+    replicas: Annotated[list[str], typer.Argument(help="Replicas, as in r1.", autocompletion=replica_names)],
     app_only: Annotated[bool, typer.Option("--app", help="Only the service.")] = False,
     sidecar_only: Annotated[bool, typer.Option("--sidecar", help="Only the sidecar.")] = False,
     data_dir: DataDir = None,
 ) -> None:
-    """Kill a replica's processes with SIGKILL; they are started again. `leader` names the one that leads."""
+    """Kill the processes of replicas with SIGKILL; they are started again. `leader` names the one that leads."""
     if app_only and sidecar_only:
         raise Misuse("--app and --sidecar together - command line", "give one, or none to kill both")
     what = "app" if app_only else "sidecar" if sidecar_only else "both"
-    act(data_dir, replica, f"kill?what={what}")
+    act(data_dir, replicas, f"kill?what={what}")
 
 
 @app.command()
 def pause(replica: Replica, data_dir: DataDir = None) -> None:
     """Freeze a replica's processes with SIGSTOP."""
-    act(data_dir, replica, "pause")
+    act(data_dir, [replica], "pause")
     print("it keeps its listeners: clients that land there wait until `outlive resume`", file=sys.stderr)
 
 
@@ -299,7 +299,7 @@ def resume(replica: Replica, data_dir: DataDir = None) -> None:
     """Let a paused replica go on."""
     if replica == "leader":
         raise Misuse("a paused replica leads no longer - command line", "name it as `outlive status` does")
-    act(data_dir, replica, "resume")
+    act(data_dir, [replica], "resume")
 
 
 @app.command()

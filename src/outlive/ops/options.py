@@ -108,11 +108,12 @@ def known_name(directory: RunDirectory, name: str) -> str:
     raise Misuse(f"no replica {name} - {directory.path}", f"known are {', '.join(names) or 'none yet'}")
 
 
-def act(data_dir: Path | None, replica: str, verb: str) -> None:
-    """Have the supervisor act on one replica, and print what it did."""
+def act(data_dir: Path | None, replicas: list[str], verb: str) -> None:
+    """Have the supervisor act on each replica, and print what it did. If a name is wrong, it acts on none."""
     directory = run_directory(data_dir)
     info = directory.living()
-    if replica == "leader":
-        replica = next((row["name"] for row in ask(info, "/status")["replicas"] if row["role"] == "leader"), replica)
-    answer = ask(info, f"/replicas/{known_name(directory, replica)}/{verb}", "POST")
-    print(f"{answer['name']}: {answer['done']}", file=sys.stderr)
+    rows = ask(info, "/status")["replicas"] if "leader" in replicas else []
+    leader = next((row["name"] for row in rows if row["role"] == "leader"), "leader")
+    for name in dict.fromkeys(known_name(directory, leader if one == "leader" else one) for one in replicas):
+        answer = ask(info, f"/replicas/{name}/{verb}", "POST")
+        print(f"{answer['name']}: {answer['done']}", file=sys.stderr)
