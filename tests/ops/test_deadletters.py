@@ -44,6 +44,7 @@ NOTHING = {
     "blocking_letter": 0,
     "copies_differ": False,
     "snapshots_suspected": False,
+    "omission_suspected": False,
 }
 
 
@@ -458,6 +459,7 @@ async def test_a_drop_takes_force_if_a_replay_has_left_out_a_failed_request(desk
     executed = (await desk.submit(HARMLESS)).index
     desk.copy.majority.rulings.tell(Unrepeatable(ME, executed, HARMLESS.head, f"the body{AFTER_AN_OMISSION}"))
     await until(lambda: desk.letters.summary()["dead_letters"])
+    assert desk.letters.summary()["omission_suspected"]
     assert b"even an id counter" in (await desk.submit(HARMLESS)).outcome.body
     status, refusal = await desk.ask(f"POST /deadletters/{executed}/drop")
     assert (status, refusal["code"], desk.notes(Resume)) == (409, "would_lose", 0)

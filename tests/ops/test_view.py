@@ -121,6 +121,7 @@ def test_what_an_operator_has_to_see_to() -> None:
     changed = {"replays_other_version": True, "copies_differ": True}
     assert (view.troubles([halted | changed])[1], view.troubles([READY | changed])) == (view.AFTER_KEEP_LOG, [])
     assert view.troubles([halted | {"snapshots_suspected": True}])[-1].endswith(view.FORCED_DROP_HINT % 5)
+    assert view.troubles([halted | {"omission_suspected": True}])[-1].endswith(view.OMISSION_DROP_HINT % 5)
     assert view.troubles([READY | {"dead_letters": 1}]) == ["dead letters: 1, see `outlive deadletter list`"]
     assert "copies have parted" in view.troubles([READY | {"parted": 1}])[0]
     stopped = DOWN | {"state": "stopped"}
@@ -128,6 +129,15 @@ def test_what_an_operator_has_to_see_to() -> None:
     stopped |= {"lost_directory": True}
     assert "`outlive members replace r2`" in view.troubles([READY, READY, stopped | {"name": "r2"}])[0]
     assert view.troubles([READY, stopped]) == view.troubles([READY, stopped, stopped]) == [view.NO_MAJORITY]
+
+
+def test_a_learner_is_no_part_of_a_majority() -> None:
+    """A rescue would give up the writes that the one it is made of lacks."""
+    told = {"members": ["r1", "r2", "r3", "r4"], "learners": ["r4"]}
+    r1, r2, r4 = (READY | told | {"name": name} for name in ("r1", "r2", "r4"))
+    s2, s3, s4 = (DOWN | {"name": name, "state": "stopped"} for name in ("r2", "r3", "r4"))
+    assert view.troubles([r1, r2, s3, s4]) == []
+    assert view.troubles([r1, s2, s3, r4]) == [view.NO_MAJORITY]
 
 
 def test_replicas_that_were_removed_past_the_supervisor_are_no_lost_majority() -> None:
@@ -301,13 +311,14 @@ def test_status_repeats_that_the_cross_check_came_to_no_result() -> None:
     ("results", "lines"),
     [
         (("none", "off"), [view.NO_DRILL]),
-        (("passed", "passed", "none"), ["a restore drill has passed, up to command 2"]),
+        (("passed", "passed", "none"), ["a restore drill has passed, for commands 12 to 22"]),
         (("passed", "failed"), []),
         (("off",), []),
     ],
 )
 def test_the_last_drill(results: tuple[str, ...], lines: list[str]) -> None:
-    rows = [READY | {"snapshots": {"drill": {"result": one, "compared": at}}} for at, one in enumerate(results, 1)]
+    drills = [{"result": one, "restored": 10 + at, "compared": 21 + at} for at, one in enumerate(results)]
+    rows = [READY | {"snapshots": {"drill": drill}} for drill in drills]
     assert view.last_drill([*rows, DOWN]) == lines
 
 

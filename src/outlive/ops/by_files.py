@@ -164,6 +164,7 @@ class ByFiles:
             "had_failed": False,
             "writes_refused": None,
             "snapshots_suspected": False,
+            "omission_suspected": False,
             "snapshots": None,
             **dict.fromkeys(("in_flight", "sessions", "tunnels", "submitted", "proposed", "executed"), 0),
         }

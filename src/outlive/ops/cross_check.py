@@ -78,7 +78,7 @@ def check_snapshots(
             raise IdentityRefused(f"{NOT_CHECKED}: {error}", RUN_ONCE_HINT) from error
         report = DrillReport("unclear", str(error))
     if report.difference is not None:
-        note(f"warning: the snapshots leave state out: {report.why}")
+        note(f"warning: of the version that ran last, the snapshots leave state out: {report.why}")
         for one in replicas:
             one.misread(version, ignored).learn(Misread(version, report.difference))
     elif report.result == "not_restored":

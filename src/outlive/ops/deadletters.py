@@ -84,6 +84,7 @@ class DeadLetters:
             "blocking_letter": 0 if halt is None else halt.index,
             "copies_differ": self._rulings.halts.copies_differ,
             "snapshots_suspected": self._rulings.halts.snapshots_suspected,
+            "omission_suspected": self._rulings.halts.omission_suspected,
         }
 
     def handle(self, request: Request, respond: Respond) -> None:

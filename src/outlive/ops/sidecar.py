@@ -202,6 +202,7 @@ class Sidecar:
             "consensus": config.consensus,
             "writable": self.ordering.writable,
             "members": [f"r{member}" for member in self.ordering.membership.members],
+            "learners": [f"r{member}" for member in self.ordering.membership.learners],
             "unreached": self._unreached(),
             "progress": self._progress.line if self._way.work() else "",  # it may have ended since the last sample
             "storage": config.storage,

@@ -119,6 +119,7 @@ _NO_COLOUR = re.compile(r"\x1b(?!\[[0-9;]{0,99}m)(?:\[[0-?]*+[ -/]*+[@-~]?|\][^\
 """Any other escape code. Rich takes seconds for many that don't end, and raises at a colour of thousands of digits."""
 DROP_HINT = "; once the cause is mended, `outlive deadletter drop %s` lets writes go on, or says what that would lose"
 FORCED_DROP_HINT = "; once the export is mended or ruled out, and all are ready: `outlive deadletter drop --force %s`"
+OMISSION_DROP_HINT = "; save the data of a copy that was not rebuilt, then: `outlive deadletter drop --force %s`"
 FOREIGN = (
     "%s in the data directory is not Outlive's: if the service writes there, as by `..` or `{dir}.db`, no rebuild"
     " resets that, and copies part - have it write below its working directory, and remove that at each replica"
@@ -187,8 +188,8 @@ def last_drill(rows: Sequence[Row]) -> list[str]:
     results = {drill["result"] for drill in drills} - {"off"}
     if not results or results - {"none", "passed"} or all(row["state"] != "ready" for row in rows):
         return []
-    passed = [drill["compared"] for drill in drills if drill["result"] == "passed"]
-    lines = [f"a restore drill has passed, up to command {max(passed)}"] if passed else []
+    passed = [(drill["compared"], drill["restored"] + 1) for drill in drills if drill["result"] == "passed"]
+    lines = [f"a restore drill has passed, for commands {first} to {last}" for last, first in sorted(passed)[-1:]]
     lines += [f"a restore drill is running at {row['name']}" for row in rows if _drill(row).get("under_way")]
     return lines or [NO_DRILL]
 
@@ -209,11 +210,13 @@ def _obstacle(row: Row, rows: Sequence[Row]) -> str:
 
 def _stopped(rows: Sequence[Row]) -> list[str]:
     """Say what to do about replicas that have stopped. Some may have been removed past the supervisor."""
-    members = {name for row in rows if row.get("state") == "ready" for name in row.get("members", ())}
+    ready = [row for row in rows if row.get("state") == "ready"]
+    members, learners = ({name for row in ready for name in row.get(key, ())} for key in ("members", "learners"))
     stopped = [row for row in rows if row.get("state") == "stopped"]
     removed = {row["name"] for row in stopped} - members if members else set()
     is_draining = any(row.get("state") == "draining" for row in rows)  # then the others have only been quicker
-    if not is_draining and 2 * (len(stopped) - len(removed)) >= len(rows) - len(removed) > 0:
+    voters = [row for row in rows if row["name"] not in removed | learners]
+    if not is_draining and 2 * sum(row in stopped for row in voters) >= len(voters) > 0:
         return [NO_MAJORITY]
     lines = []
     for row in stopped:
@@ -267,10 +270,16 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     if {(row["state"], bool(row.get("log_kept_why"))) for row in rows} == {("starting", True)}:
         lines.append(NOBODY_RESTORED)
     count = max((row.get("dead_letters") or 0 for row in rows), default=0)
-    hint = FORCED_DROP_HINT if snapshots_may_lack_state(rows) else DROP_HINT  # a drop may end the only right state
     blocking = next(filter(None, (row.get("blocking_letter") for row in rows)), "INDEX")
-    way_out = hint % blocking if refused else ""
+    way_out = _drop_hint(rows) % blocking if refused else ""
     return [*lines, f"dead letters: {count}, see `outlive deadletter list`{way_out}"] if count else lines
+
+
+def _drop_hint(rows: Sequence[Row]) -> str:
+    """A drop takes --force where it may end the only right state."""
+    if snapshots_may_lack_state(rows):
+        return FORCED_DROP_HINT
+    return OMISSION_DROP_HINT if any(row.get("omission_suspected") for row in rows) else DROP_HINT
 
 
 def snapshots_may_lack_state(rows: Sequence[Row]) -> bool:
