@@ -185,6 +185,17 @@ async def test_a_copy_without_a_log_or_a_sound_snapshot_waits_for_a_peers(cluste
     assert late.applied == []
 
 
+async def test_a_copy_says_so_if_nobody_has_the_snapshot_that_it_needs(cluster: Cluster) -> None:
+    await cluster.trimmed(1)
+    late, peer = cluster.start(3), cluster.up[1]
+    await late.ready(60)
+    assert not late.transfer.why_stuck
+    late.transfer.need(slot := peer.store.held[0].slot + 5)
+    await until(lambda: late.transfer.why_stuck.startswith(f"it needs a snapshot of slot {slot} or later"))
+    cluster.order(61, 80)
+    await until(lambda: not late.transfer.why_stuck)
+
+
 async def test_a_copy_whose_answers_no_peer_can_check_serves_only_from_a_snapshot(cluster: Cluster) -> None:
     """It has the whole log, but the peers have joined at command 50. Its service gets the first command wrong."""
     await cluster.trimmed(1)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import random
 import signal
@@ -157,6 +158,23 @@ def test_a_snapshot_that_was_cut_is_set_aside(store: SnapshotStore, tmp_path: Pa
     again = SnapshotStore(tmp_path, CLUSTER)
     assert again.held == ()
     assert len(files(tmp_path, DAMAGED)) == 1
+
+
+def test_a_snapshot_that_we_may_not_read_is_not_damaged(
+    store: SnapshotStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A backup may have been put back with another owner. Root could read it all the same, hence the patch."""
+
+    def refuse(*_: object) -> None:
+        raise PermissionError(errno.EACCES, "Permission denied")
+
+    only = made(store, 1, STATE[:6000])
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "open", refuse)
+        assert store.newest_sound() is None
+        with pytest.raises(StorageBroken, match=f"can't be read: Permission denied - {only.path}"):
+            SnapshotStore(tmp_path, CLUSTER)
+    assert store.newest_sound() is only
 
 
 def test_damage_while_running_is_met_at_the_chunk_it_is_in(store: SnapshotStore, tmp_path: Path) -> None:

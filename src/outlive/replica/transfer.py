@@ -7,9 +7,9 @@ in turn. All fetch the one that a drill has just proven, since they may cut thei
 A peer offers its newest snapshot and its *trusted* one: the newest that a drill has *proven*, or else the one where its
 log starts (`storage/snapshots.py` has a table of these words).
 
-It takes the newest that a drill has proven. A later one is a single copy's word: if that copy has parted, two of three
-would be wrong. Such a one is taken only if nothing else reaches far enough. A drill *borrows* one to compare it: that
-never enters the store, so this copy can't start from it.
+A replica fetches the newest that a drill has proven. A later one is a single copy's word: if that copy has parted, two
+of three would be wrong. Such a one is taken only if nothing else reaches far enough. A drill *borrows* one to compare
+it: that never enters the store, so this copy can't start from it.
 
     it is fetched if      that is                                          which of a peer's snapshots
     `_is_needed`          the copy can't start or be checked without it    the trusted one, or else the newest
@@ -53,6 +53,11 @@ from outlive.storage.snapshots import ALL_PROVEN, Partial, Snapshot, SnapshotSto
 from outlive.types import Index, ReplicaId, Slot
 
 log = structlog.get_logger(room="replica")
+
+NOBODY_HAS_ONE = (
+    "it needs a snapshot of slot %d or later, and neither it nor a peer has one - start the other replicas; if all run,"
+    " see in the logs what became of their snapshots, and put one back from a backup"
+)
 
 
 class TransferStatistics(NamedTuple):
@@ -166,6 +171,12 @@ class Transfer:
         while self._newest_slot() < slot:
             self._came.clear()
             await self._came.wait()
+
+    @property
+    def why_stuck(self) -> str:
+        """Say so if the snapshot that this copy needs is not to be had."""
+        slots = (self._newest_slot(), *(offer.slot for offer in self._offers().values()))
+        return NOBODY_HAS_ONE % self._needed if max(slots) < self._needed and self._all_have_spoken() else ""
 
     def borrow(self, after: Slot, peer: ReplicaId | None) -> Borrowed | None:
         """Ask for a peer's snapshot of a later slot, and return it if it has come. Call `give_back` in any case."""

@@ -226,6 +226,7 @@ class Copy:
         if self.applier.running and (gap_end := self.majority.agreement.gap_end()):
             return ANSWERS_GAP % gap_end
         why_waiting = self._restorer.why_waiting if self._restorer else ""
+        why_waiting = why_waiting or (self.transfer.why_stuck if self.transfer else "")
         return why_waiting or self.service.why_not_up or self.recovery.starter.why_stuck
 
     @property

@@ -25,8 +25,8 @@ What is known of a snapshot:
 
     it is     if                                            goes by   after a restart   it may be
     proven    a drill has passed with it (`is_proven`)      hash      forgotten         where the log is cut
-    trusted   it is the newest proven one, or else the      slot      the second way    a late peer's first choice
-              only one where the log starts
+    trusted   it is the newest proven one, or else the      slot      the one where     fetched first by a peer
+              only one where the log starts                           the log starts    that is behind
     doubted   a start from it went wrong (see `restore`)    hash      forgotten         used only as a last resort
     banned    what it holds was undone, or differs          index     it is gone        neither used nor fetched
 
@@ -59,6 +59,8 @@ log = structlog.get_logger(room="storage")
 ALL_PROVEN: Slot = limits.COUNTER_MAX
 """What counts as proven where there are no drills."""
 DIRECTORY_NAME = "snapshots"
+_NO_DAMAGE = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EPERM)
+"""A snapshot that can't be read for one of these may be sound, and the only one from which the log leads on."""
 _PROOFS_KEPT = 8
 """A proven snapshot may take so long to fetch that later ones are proven meanwhile."""
 _TRAILER = struct.Struct(">Q32s")
@@ -376,7 +378,7 @@ class SnapshotStore:
 
     def _on_unreadable(self, snapshot: Snapshot, error: Exception) -> None:
         """Set a snapshot aside that can't be read, unless it is we who lack something."""
-        if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE, errno.ENOMEM):
+        if isinstance(error, OSError) and error.errno in _NO_DAMAGE:
             log.warning("snapshot can't be read now", name=snapshot.path.name, why=error.strerror)
         else:
             self.quarantine(snapshot, str(error))
@@ -480,10 +482,10 @@ class SnapshotStore:
 
     def quarantine(self, snapshot: Snapshot, why: str) -> None:
         """Never use this one again; the file stays for whoever wants to look, until the next one is put aside."""
-        log.error("snapshot put aside", file=str(snapshot.path), why=why)
+        aside = self._directory / snapshot.name(DAMAGED)
+        log.error("snapshot put aside", file=str(aside), why=why)
         with self._lock:
             self._held = tuple(other for other in self._held if other is not snapshot)
-        aside = self._directory / snapshot.name(DAMAGED)
         for older in {*self._directory.glob(f"*{DAMAGED}")} - {aside}:
             older.unlink(missing_ok=True)
         with contextlib.suppress(FileNotFoundError):  # it was taken away, or another thread has put it aside
@@ -526,6 +528,9 @@ class SnapshotStore:
             try:
                 snapshot = Snapshot(path, _sealed_in(path))
             except (StorageBroken, OSError) as error:
+                if isinstance(error, OSError) and error.errno in _NO_DAMAGE:
+                    what = f"a snapshot can't be read: {error.strerror} - {path}"
+                    raise StorageBroken(what, "check its owner and rights, then start again") from error
                 log.error("snapshot not usable", name=path.name, why=str(error))
                 path.rename(path.with_suffix(DAMAGED))
                 continue
