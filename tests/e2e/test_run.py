@@ -108,4 +108,9 @@ def test_kill_pause_and_resume_from_the_command_line(counter: Cluster) -> None:
     after = counter.replica("r3")
     assert after.app_pid != before.app_pid
     assert after.sidecar_pid == before.sidecar_pid
-    assert outlive("kill", "r2", "r3", "--app", *where).stderr == "r2: kill app\nr3: kill app\n"
+    assert "elected" in outlive("logs", "leader", "-n", "1000", *where).stdout
+    assert outlive("pause", "r1", "r2", "r3", *where).returncode == 0
+    assert "no replica leads just now" in outlive("kill", "leader", *where).stderr
+    assert "before `outlive resume r1 r2 r3`" in outlive("status", *where).stdout
+    assert outlive("resume", "r1", "r2", "r3", *where).returncode == 0
+    counter.settled()

@@ -131,6 +131,14 @@ def test_what_an_operator_has_to_see_to() -> None:
     assert view.troubles([READY, stopped]) == view.troubles([READY, stopped, stopped]) == [view.NO_MAJORITY]
 
 
+def test_a_pause_that_costs_the_majority_is_named_first() -> None:
+    lost = DOWN | {"name": "r2", "state": "stopped", "lost_directory": True}
+    paused = DOWN | {"name": "r3", "state": "paused"}
+    assert view.troubles([READY, READY, paused]) == []
+    first, second = view.troubles([READY, lost, paused])
+    assert (first, "`outlive members replace r2`" in second) == (view.PAUSED_MAJORITY % "r3", True)
+
+
 def test_a_learner_is_no_part_of_a_majority() -> None:
     """A rescue would give up the writes that the one it is made of lacks."""
     told = {"members": ["r1", "r2", "r3", "r4"], "learners": ["r4"]}

@@ -36,10 +36,11 @@ from outlive.ops.options import (
     DataDir,
     Format,
     ProjectFile,
-    Replica,
+    Replicas,
     act,
     ask,
     known_name,
+    leader,
     replica_names,
     run_directory,
     setting,
@@ -262,6 +263,8 @@ def logs(
     directory = run_directory(data_dir)
     if replica is None:
         names = directory.replica_names()
+    elif replica == "leader":
+        names = [leader(directory)]
     else:  # a removed replica keeps its log
         names = [replica if (directory.replica(replica) / "log").is_file() else known_name(directory, replica)]
     paths = {name: directory.replica(name) / "log" for name in names}
@@ -275,7 +278,7 @@ def logs(
 
 @app.command()
 def kill(
-    replicas: Annotated[list[str], typer.Argument(help="Replicas, as in r1.", autocompletion=replica_names)],
+    replicas: Replicas,
     app_only: Annotated[bool, typer.Option("--app", help="Only the service.")] = False,
     sidecar_only: Annotated[bool, typer.Option("--sidecar", help="Only the sidecar.")] = False,
     data_dir: DataDir = None,
@@ -288,18 +291,18 @@ def kill(
 
 
 @app.command()
-def pause(replica: Replica, data_dir: DataDir = None) -> None:
-    """Freeze a replica's processes with SIGSTOP."""
-    act(data_dir, [replica], "pause")
-    print("it keeps its listeners: clients that land there wait until `outlive resume`", file=sys.stderr)
+def pause(replicas: Replicas, data_dir: DataDir = None) -> None:
+    """Freeze the processes of replicas with SIGSTOP."""
+    act(data_dir, replicas, "pause")
+    print("a paused replica keeps its listeners: clients that land there wait until `outlive resume`", file=sys.stderr)
 
 
 @app.command()
-def resume(replica: Replica, data_dir: DataDir = None) -> None:
-    """Let a paused replica go on."""
-    if replica == "leader":
+def resume(replicas: Replicas, data_dir: DataDir = None) -> None:
+    """Let paused replicas go on."""
+    if "leader" in replicas:
         raise Misuse("a paused replica leads no longer - command line", "name it as `outlive status` does")
-    act(data_dir, [replica], "resume")
+    act(data_dir, replicas, "resume")
 
 
 @app.command()

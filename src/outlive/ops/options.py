@@ -11,7 +11,7 @@ import typer
 
 from outlive import config, limits
 from outlive.addresses import is_unspecified, join_address
-from outlive.errors import Misuse
+from outlive.errors import Misuse, NetworkRefused
 from outlive.ops import client
 from outlive.ops.rundir import RunDirectory, RunInfo
 from outlive.strict_toml import defaults
@@ -47,6 +47,7 @@ Admin = Annotated[
 Tls = Annotated[Path | None, typer.Option("--tls", help="Directory with admin.pem, admin.key and ca.pem.")]
 Color = Annotated[Literal["auto", "always", "never"], typer.Option(help="Colours; NO_COLOR is honoured by auto.")]
 Replica = Annotated[str, typer.Argument(help="A replica, as in r1.", autocompletion=replica_names)]
+Replicas = Annotated[list[str], typer.Argument(help="Replicas, as in r1.", autocompletion=replica_names)]
 Format = Annotated[Literal["table", "json"], typer.Option("-o", "--output", help="How to print.")]
 
 
@@ -108,12 +109,18 @@ def known_name(directory: RunDirectory, name: str) -> str:
     raise Misuse(f"no replica {name} - {directory.path}", f"known are {', '.join(names) or 'none yet'}")
 
 
+def leader(directory: RunDirectory) -> str:
+    """The name of the replica that leads. Raises NetworkRefused if none does."""
+    for row in ask(directory.living(), "/status")["replicas"]:
+        if row["role"] == "leader":
+            return str(row["name"])
+    raise NetworkRefused(f"no replica leads just now - {directory.path}", "name one as `outlive status` does")
+
+
 def act(data_dir: Path | None, replicas: list[str], verb: str) -> None:
     """Have the supervisor act on each replica, and print what it did. If a name is wrong, it acts on none."""
     directory = run_directory(data_dir)
     info = directory.living()
-    rows = ask(info, "/status")["replicas"] if "leader" in replicas else []
-    leader = next((row["name"] for row in rows if row["role"] == "leader"), "leader")
-    for name in dict.fromkeys(known_name(directory, leader if one == "leader" else one) for one in replicas):
+    for name in dict.fromkeys(leader(directory) if one == "leader" else known_name(directory, one) for one in replicas):
         answer = ask(info, f"/replicas/{name}/{verb}", "POST")
         print(f"{answer['name']}: {answer['done']}", file=sys.stderr)

@@ -113,6 +113,7 @@ NO_MAJORITY = (
     "too many replicas have stopped: `outlive logs` says why; if their data is lost, `outlive stop`, and then"
     " `outlive members rescue`"
 )
+PAUSED_MAJORITY = "no majority is running, so nothing is served or changed before `outlive resume %s`"
 _PLAIN_WIDTH = 10_000
 """Where no terminal is, a row is one line: scripts cut it up."""
 _NO_COLOUR = re.compile(r"\x1b(?!\[[0-9;]{0,99}m)(?:\[[0-?]*+[ -/]*+[@-~]?|\][^\x07\x1b]*+|\\|\(.)?")
@@ -209,7 +210,7 @@ def _obstacle(row: Row, rows: Sequence[Row]) -> str:
 
 
 def _stopped(rows: Sequence[Row]) -> list[str]:
-    """Say what to do about replicas that have stopped. Some may have been removed past the supervisor."""
+    """Say what to do about replicas that are stopped or paused. Some may have been removed past the supervisor."""
     ready = [row for row in rows if row.get("state") == "ready"]
     members, learners = ({name for row in ready for name in row.get(key, ())} for key in ("members", "learners"))
     stopped = [row for row in rows if row.get("state") == "stopped"]
@@ -218,7 +219,9 @@ def _stopped(rows: Sequence[Row]) -> list[str]:
     voters = [row for row in rows if row["name"] not in removed | learners]
     if not is_draining and 2 * sum(row in stopped for row in voters) >= len(voters) > 0:
         return [NO_MAJORITY]
-    lines = []
+    paused = [row["name"] for row in voters if row.get("state") == "paused"]
+    is_most = 2 * sum(row.get("state") in ("stopped", "paused") for row in voters) >= len(voters)
+    lines = [PAUSED_MAJORITY % " ".join(paused)] if paused and is_most else []
     for row in stopped:
         if (name := row["name"]) in removed:
             lines.append(f"{name} is no longer a member: `outlive members remove {name}` takes it off this list")
