@@ -239,7 +239,7 @@ async def test_writes_go_on_once_the_letter_is_dropped_that_stands_for_a_differe
         desk.copy.majority.rulings.tell(Unrepeatable(ME, executed, b"POST /orders HTTP/1.1", "the body"))
         await until(lambda: ("writes are refused", executed) in [(one["event"], one.get("index")) for one in logs])
     await until(lambda: desk.letters.summary()["dead_letters"])
-    why = "A copy of the service no longer gives the agreed answer to POST /orders: the body"
+    why = "A copy of the service does not give the agreed answer to POST /orders: the body"
     halted = {"dead_letters": 1, "writes_refused": why, "blocking_letter": executed, "copies_differ": True}
     assert desk.letters.summary() == NOTHING | halted
     assert (await desk.submit(HARMLESS)).outcome.status == 503

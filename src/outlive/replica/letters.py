@@ -55,7 +55,7 @@ class Letter(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def why(self) -> str:
         """Say why it was set aside, in a sentence without its end."""
         if self.halts and self.since and self.head:  # the copies may still be equal, as after a change of the code
-            return f"A copy of the service no longer gives the agreed answer to {self.request}: {self.differing}"
+            return f"A copy of the service does not give the agreed answer to {self.request}: {self.differing}"
         if self.halts:
             return f"The copies of the service differ after {self.request}: {self.differing}"
         return _WHY[self.cause]
@@ -79,6 +79,7 @@ _LIKELY = {
     "etag": "times or random ids",
     "status": "a fault at some copies (see their logs), or chance",
 }
+OR_A_READ = "it may also be a GET that changes state"
 _STATUS_OR_BODY = re.compile(r"(^status|(^| )(?<!the field )body)($|[ ,])")
 """To ignore a field cures neither. A field may be named `status-id`, or `body`: that one is "the field body"."""
 
@@ -123,7 +124,7 @@ def _way_out(halt: Letter) -> str:
         likely = "changed code, state that a snapshot lacks, a clock, or a fault (see the logs)"
     elif halt.differing.startswith(("the body", "a header field")):  # the same, and all copies may do so alike
         likely = "changed code, or else a clock, random numbers or ids"
-    causes = f"the likely cause is {likely}; " if halt.head else ""  # why tells it
+    causes = f"the likely cause is {likely}; {OR_A_READ}; " if halt.head else ""  # why tells it
     cure = "mend it" if _STATUS_OR_BODY.search(halt.differing) else "mend it or ignore the field"
     return (
         f"{causes}if a new version began this, go back to the old one, else {cure}; writes are refused until you then"

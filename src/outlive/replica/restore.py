@@ -45,8 +45,9 @@ log = structlog.get_logger(room="replica")
 T = TypeVar("T")
 UNCONFIRMED = "the state may differ from its snapshot, and no earlier start here is known to suit the service"
 UNCONFIRMED_HINT = (
-    "check its data now, unless that is a migration; if the last version's export left something out, run that version"
-    " once more (after a deploy, in DATA_DIR/before-N), and then this one with --keep-log"
+    "check its data now, unless that is a migration; if a deploy has lost something, mend it and run with --keep-log"
+    " --trust log; if the last version's export left something out, run that version once more (after a deploy, in"
+    " DATA_DIR/before-N), and then this one with --keep-log"
 )
 OLD_VERSION_LACKS = "the version that took this snapshot left state out, so an earlier start is tried"
 ROLLED_BACK = "a later version took this snapshot, so this one starts from its own and executes the writes since"
