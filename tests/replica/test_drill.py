@@ -342,6 +342,21 @@ async def test_a_drill_of_what_was_undone_meanwhile_counts_for_nothing(alone: Cl
     assert (one.drill.statistics().result, one.parted, one.copy.store.proven_slot) == ("none", [], 0)
 
 
+async def test_a_damaged_snapshot_is_not_held_against_the_service(alone: Cluster) -> None:
+    """That would have the next deploy refused."""
+    (one,) = alone.members
+
+    def damage() -> None:
+        with one.copy.store.held[-1].path.open("r+b") as file:
+            file.write(b"damage")
+
+    one.report, one.meanwhile = DrillReport("failed", "the snapshot can't be read"), damage
+    with capture_logs() as logs:
+        await alone.goes_on(2 * DISTANCE)
+        await until(lambda: put_off(logs))
+    assert (one.drill.statistics().result, [each.index for each in one.copy.store.held]) == ("none", [2 * DISTANCE])
+
+
 async def test_a_peers_snapshot_does_not_stay_where_a_drill_finds_no_room(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -20,6 +20,7 @@ from pathlib import Path
 
 import pytest
 from tests.apps.service import running
+from tests.free_ports import free_port
 from tests.replica.parts import Answer, Request, TinyService, free_address, hang, hang_up, http, raw
 
 from outlive import limits
@@ -101,6 +102,18 @@ async def test_an_empty_service_may_hang_up_when_it_is_asked_for_its_state(servi
     service.answer = respond
     await asyncio.to_thread(restore, HttpDriver(service.address, "/", "/"), b"{}")
     assert service.got[-1].body == b"{}"
+
+
+@pytest.mark.parametrize(("status", "why"), [(413, "is answered with 413"), (200, "of the service fails")])
+async def test_a_service_may_answer_before_it_has_read_a_large_state(status: int, why: str) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(http(b"", status))
+        writer.close()
+
+    async with await asyncio.start_server(respond, "127.0.0.1", port := free_port()):
+        with pytest.raises(Misbehaviour, match=f"PUT / {why}"):
+            await asyncio.to_thread(restore, HttpDriver(f"127.0.0.1:{port}", "/", "/"), STATE * 100)
 
 
 async def test_an_answer_in_chunks_is_taken(service: TinyService) -> None:

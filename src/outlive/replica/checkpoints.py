@@ -9,7 +9,7 @@ Deliveries to this copy stand still while its service hands over its state and a
 session table is copied. Writing the table and bringing all to the disk happens afterwards. The snapshot counts only
 once a majority of the copies has given the same answers up to there.
 
-Reads go on throughout. A checkpoint that fails is told of and counted, and the next one
+Reads go on, unless they need a write that is held back. A checkpoint that fails is told of and counted, and the next
 comes in its turn: the log is still there. Only if it may have ended the service does the next come later: `Respite`.
 """
 

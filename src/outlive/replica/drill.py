@@ -140,7 +140,7 @@ class Drill:
         self._unclear: dict[ReplicaId, deque[str]] = {}
         """By peer, why the last drills with it came to no verdict, as long as none has since."""
         self._under_way = False
-        store.proven_slot = 0  # from now on the log is trimmed only as far as a drill has passed
+        store.require_proofs()
 
     def statistics(self) -> DrillStatistics:
         """Return what is known to operators."""
@@ -274,6 +274,8 @@ class Drill:
             await asyncio.to_thread(remove_tree, self._stage.home)  # it may be what has filled the disk
         if bans != self._store.bans:
             raise _NoVerdict("snapshots were dropped meanwhile, and these may have been among them")
+        if report.result == "failed" and not await asyncio.to_thread(self._are_sound, start, end):
+            raise _NoVerdict("one of its snapshots can't be read, and the service is not to blame for that")
         self._count_turn(taken_by, overdue)  # also without a verdict, or every later drill would be with this peer
         if report.difference is not None and start.manifest.version != end.manifest.version:
             report = DrillReport("unclear", OTHER_VERSION)
@@ -283,6 +285,10 @@ class Drill:
         self._unclear.pop(taken_by, None)
         self._tried = max(start.slot, last)  # after an older `start`, the same drill would be due again at once
         self._conclude(self.review(report, end), start, end, taken_by)
+
+    def _are_sound(self, *snapshots: Snapshot) -> bool:
+        """A borrowed one was verified as it came."""
+        return all(self._store.is_sound(one) for one in snapshots if one in self._store.held)
 
     async def _lay_out(self, start: Snapshot, end: Snapshot) -> None:
         """Give the drill its snapshots, and the failures between them."""

@@ -151,7 +151,12 @@ class HttpDriver:
         fields = {"Content-Length": str(size), "Content-Type": self._media_type() or guess}
         with self._exchange("PUT", self._put) as connection:
             deadline = Deadline()
-            connection.request("PUT", self._put, deadline.watch(itertools.chain((first,), pieces)), fields)
+            try:
+                connection.request("PUT", self._put, deadline.watch(itertools.chain((first,), pieces)), fields)
+            except ConnectionError:  # a service may refuse a large body without reading it
+                if (response := connection.getresponse()).status // 100 == 2:
+                    raise
+                raise Misbehaviour(f"PUT {self._put} is answered with {response.status}") from None
             response = connection.getresponse()
             _discard_body(response, deadline)
             if response.status // 100 != 2:

@@ -64,7 +64,7 @@ EVENT_STREAM = problem(
 SERVICE_DOWN = problem(
     503,
     "not_ready",
-    "The service behind this replica is not up",
+    "The service behind this replica is down, or has fallen behind",
     "try again, or ask another replica; this attempt was not executed",
     retryable=True,
     retry_after=1,

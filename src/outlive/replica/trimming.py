@@ -84,7 +84,8 @@ class Trimmer:
             proven = {snapshot.slot for snapshot in self._store.held if self._store.is_proven(snapshot.hash)}
             point = trim_point(own, others, proven)
             if point > self._ordering.base.slot:
-                self._ordering.trim(self._ordering.base_at(point))
+                self._ordering.trim(base := self._ordering.base_at(point))
+                log.info("log trimmed", index=base.index)
         self._warn()
 
     def _warn(self) -> None:

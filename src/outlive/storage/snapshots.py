@@ -280,8 +280,8 @@ class SnapshotStore:
         self.proven_slot = ALL_PROVEN
         """The slot of the last *proven* snapshot: a drill has started from it, and has come to a peer's state.
 
-        It tells whose turn the next drill is, and how far copies were equal. `Drill` sets it to 0; without drills it
-        stays ALL_PROVEN. Where the log may be cut is told by `is_proven` alone."""
+        It tells whose turn the next drill is, and how far copies were equal. It is ALL_PROVEN until
+        `require_proofs`. Where the log may be cut is told by `is_proven` alone."""
         self._proofs: tuple[bytes, ...] = ()
         """The manifest hashes of the last such snapshots. Only these are proven: any other may not be restorable."""
         self.in_drill: Slot = 0
@@ -345,16 +345,16 @@ class SnapshotStore:
 
     def newest_sound(self, until: Slot | None = None) -> Snapshot | None:
         """Return the newest snapshot, up to a slot, after all of it was verified; damaged ones are put aside."""
-        for snapshot in self.held:
-            if until is not None and snapshot.slot > until:
-                continue
-            try:
-                snapshot.verify()
-            except (StorageBroken, OSError) as error:
-                self._on_unreadable(snapshot, error)
-            else:
-                return snapshot
-        return None
+        return next((one for one in self.held if (until is None or one.slot <= until) and self.is_sound(one)), None)
+
+    def is_sound(self, snapshot: Snapshot) -> bool:
+        """Verify all of a snapshot, and put it aside if it is damaged."""
+        try:
+            snapshot.verify()
+        except (StorageBroken, OSError) as error:
+            self._on_unreadable(snapshot, error)
+            return False
+        return True
 
     def sealed(self, hash_: bytes) -> bytes | None:
         """Return the sealed manifest with that hash, and keep its snapshot for a while: it is being fetched."""
@@ -390,6 +390,10 @@ class SnapshotStore:
                 self._pins[hash_] = self._clock()
 
     # --- what is known of them ---------------------------------------------------------------------------------------
+
+    def require_proofs(self) -> None:
+        """From now on count only those as proven that a drill has passed with. The log is cut nowhere else."""
+        self.proven_slot = 0
 
     def prove(self, slot: Slot, hash_: bytes = b"") -> None:
         """Learn that a drill has started a service from a snapshot of a slot; from which one, if the teller has it."""
