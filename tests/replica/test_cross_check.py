@@ -325,6 +325,45 @@ async def test_a_probe_that_ends_the_service(
     assert (report.result, str(report.difference or report.why)) == found
 
 
+@pytest.mark.parametrize(
+    ("is_fatal", "ignored", "found"),
+    [
+        (lambda last_id, _: not last_id, (), ("failed", "POST /orders/2/like, its answer")),
+        (lambda last_id, _: not last_id, ("POST /orders/2/like",), ("unclear", "None")),
+        (lambda _, tries: tries > 1, (), ("unclear", "None")),
+    ],
+    ids=["for want of state", "unless that is ignored", "not if it ends any copy by now"],
+)
+async def test_a_write_that_ends_the_restarted_service_counts_as_another_answer(
+    checked: Checked, is_fatal: Callable[[int, int], bool], ignored: tuple[str, ...], found: tuple[str, str]
+) -> None:
+    shop, tries, deaths = checked.shop, itertools.count(1), list[asyncio.Task[None]]()
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("POST /orders/2/like") and is_fatal(shop.state["last_id"], next(tries)):
+            deaths.append(asyncio.create_task(checked.process.kill()))
+        else:
+            await shop.serve(request, writer)
+
+    shop.answer, shop.forgets = answer, ("last_id",)
+    report = await checked.report(*ignored)
+    assert (report.result, str(report.difference)) == found
+
+
+async def test_an_export_that_fails_only_after_a_restore_is_a_failed_restore(checked: Checked) -> None:
+    shop = checked.shop
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("GET /snapshot") and len(shop.state["orders"]) > shop.state["last_id"]:
+            writer.write(http(b"", 500))
+        else:
+            await shop.serve(request, writer)
+
+    shop.answer, shop.forgets = answer, ("last_id",)
+    why = "after a start from its export, and only then, GET /snapshot is answered with 500"
+    assert await checked.report() == DrillReport("not_restored", why)
+
+
 async def test_writes_and_failures_count_though_the_session_table_has_dropped_them(checked: Checked) -> None:
     end = made(checked.store, 4, WHOLE.replace(b'"likes": 2', b'"likes": 1'), SessionTable().dump())
     checked.errors[3] = 503

@@ -36,7 +36,7 @@ from outlive.replica.difference import CLOCK, Difference, summary
 from outlive.replica.drill_verdict import DrillReport, failed_commands, like_living, living_outcomes, not_taken_back
 from outlive.replica.misread import STORED_OTHERWISE
 from outlive.replica.samples import UNANSWERED, place_of
-from outlive.replica.stand_in import NotRestored, Replay, StandIn, commands_of
+from outlive.replica.stand_in import NotRestored, Replay, StandIn, Unanswered, commands_of
 from outlive.storage.snapshots import Snapshot
 from outlive.types import Command, Index, Outcome
 
@@ -261,7 +261,12 @@ class _Check(NamedTuple):
         """
         stand_in, start, end, log, _ = self
         replay = functools.partial(stand_in.carry_on, start, log, end, straight.left_out, restarts=restarts)
-        restarted = await replay(probes=probes)
+        try:
+            restarted = await replay(probes=probes)
+        except NotRestored:
+            raise
+        except Misbehaviour as error:
+            return await self._blame_restarts(error, straight, replay)
         answers = self._other_answers(straight, restarted, probes)
         if not (answers or (len(restarts) > 1 and stand_in.between(straight.state, restarted.state))):
             return None
@@ -271,6 +276,25 @@ class _Check(NamedTuple):
         if lost := next((place for both, place in answers.items() if both in answers_again), None):
             return lost
         return await self._stored_otherwise((straight, straight_again), (restarted, restarted_again))
+
+    async def _blame_restarts(
+        self, error: Misbehaviour, straight: Replay, replay: Callable[[], Awaitable[Replay]]
+    ) -> Difference:
+        """Return the write that gets no answer, if once more only the `replay` with restarts fails in that way.
+
+        A handler may end its service where it misses what the export has forgotten. Raises NotRestored for any other
+        failure that comes only with restarts, and `error` if it does not come again.
+        """
+        await self._straight(straight.left_out, ())
+        try:
+            await replay()
+        except Misbehaviour as again:
+            if str(again) == str(error):
+                if not isinstance(error, Unanswered):
+                    raise NotRestored(f"after a start from its export, and only then, {error}") from error
+                if lost := self.stand_in.answer_to(dict(commands_of(self.log))[error.index]):
+                    return lost
+        raise error
 
     async def _stored_otherwise(self, straight: Sequence[Replay], restarted: Sequence[Replay]) -> Difference | None:
         """Return a place in which the exports of two replays of each kind differ by the restarts on the way.

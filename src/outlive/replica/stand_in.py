@@ -60,6 +60,14 @@ class NotRestored(Misbehaviour):
     """A stand-in did not accept a snapshot."""
 
 
+class Unanswered(Misbehaviour):
+    """A stand-in gave no answer to the command at `index`, however often it was started."""
+
+    def __init__(self, index: Index) -> None:
+        super().__init__(f"a second copy of the service ends, hangs or hangs up at command {index}")
+        self.index = index
+
+
 class Replay(NamedTuple):
     """What one stand-in came to."""
 
@@ -190,8 +198,13 @@ class StandIn:
         for index, command in commands_of(log):
             theirs, ours = living.get(index), replay.outcomes.get(index)
             if theirs and ours and self._contradicts(ours, theirs):
-                found[index] = Difference(request_line(command.head), ANSWER, MISSING_STATE)
-        return {index: place for index, place in found.items() if not any(map(place.is_within, self._ignored))}
+                found[index] = self.answer_to(command)
+        return {index: place for index, place in found.items() if place}
+
+    def answer_to(self, command: Command) -> Difference | None:
+        """Return the answer to a command as a place that may differ; None if that is ignored."""
+        place = Difference(request_line(command.head), ANSWER, MISSING_STATE)
+        return None if any(map(place.is_within, self._ignored)) else place
 
     def misexecuted(
         self, replay: Replay, living: Mapping[Index, Outcome], log: Sequence[Delivered]
@@ -321,7 +334,7 @@ class StandIn:
             if restorer.failure:
                 raise NotRestored(restorer.failure)
             if applier.majority.suspects.awaits_ruling(stuck := applier.applied + 1):
-                raise Misbehaviour(f"a second copy of the service ends, hangs or hangs up at command {stuck}")
+                raise Unanswered(stuck)
             if applier.applied > furthest:
                 furthest, since = applier.applied, loop.time()
             if loop.time() - since > limits.DRILL_SILENCE_SECONDS_MAX:
