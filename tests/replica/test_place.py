@@ -113,6 +113,14 @@ def test_a_place_is_made_anew_though_the_service_forbade_to_write_there(tmp_path
     assert not kept.exists()
 
 
+def test_a_link_in_place_of_the_directory_is_named_and_not_followed(tmp_path: Path) -> None:
+    (tmp_path / "other" / "kept").mkdir(parents=True)
+    (tmp_path / "state").symlink_to(tmp_path / "other")
+    with pytest.raises(StorageBroken, match=f"it is a link - {tmp_path}/state"):
+        Place(state_dir=tmp_path / "state").prepare()
+    assert (tmp_path / "other" / "kept").exists()
+
+
 def test_a_project_that_can_not_be_copied_is_told(tmp_path: Path) -> None:
     with pytest.raises(StorageBroken, match=r"can't be made anew: .*No such file"):
         Place(tmp_path / "place", tmp_path / "gone").prepare()

@@ -39,6 +39,7 @@ class Place(NamedTuple):
         try:
             for directory, contents in ((self.directory, self.template), (self.state_dir, None)):
                 if directory is not None and (anew or not (self.lasting and directory.exists())):
+                    _refuse_link(directory)
                     _make(directory, contents, durable=self.lasting)
         except OSError as error:
             raise StorageBroken(
@@ -120,6 +121,13 @@ def _files(directory: Path) -> dict[str, tuple[object, ...]]:
 def _is_cache(directory: Path) -> bool:
     """Babel and its like keep theirs among the modules."""
     return bool(CACHE.fullmatch(directory.name)) or directory.parts[-2:] == ("node_modules", ".cache")
+
+
+def _refuse_link(directory: Path) -> None:
+    """What a link leads to is not ours to empty."""
+    if directory.is_symlink():
+        what = f"the service's directory can't be made anew: it is a link - {directory}"
+        raise StorageBroken(what, "remove the link, and have the service write only inside its directory")
 
 
 def _make(directory: Path, contents: Path | None, *, durable: bool) -> None:
