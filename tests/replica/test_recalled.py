@@ -35,7 +35,7 @@ async def test_a_copy_that_has_passed_a_command_by_is_not_taken_to_hold_it_after
     three = Three(tmp_path, 2)
     for view in three.views.values():
         view.agreement.in_contract_state = True
-        view.suspects.report(1, "ended")
+        view.suspects.try_report(1, "ended")
     await until(lambda: three.views[ONE].rulings.of(1))
     three.views[ONE].record(1, command(1), Outcome(502, b"", b""), NOT_EXECUTED, more=True)
     three.answer(ONE, 2)
@@ -70,7 +70,7 @@ async def test_a_copy_that_has_stored_what_peers_say_is_set_aside_is_marked_at_o
     late = three.views[THREE]
     late.agreement.in_contract_state, three.orderings[THREE].heard = True, 1
     for me in (ONE, TWO):
-        three.views[me].suspects.report(1, "ended")
+        three.views[me].suspects.try_report(1, "ended")
     await until(lambda: late.agreement.was_not_executed(1))
     late.record(1, command(1), OUTCOME_FORGOTTEN, UNKNOWN, more=False)
     assert [(trouble.at, trouble.why) for trouble in three.troubles[THREE]] == [(1, SET_ASIDE)]

@@ -333,7 +333,7 @@ def test_a_copy_that_has_promised_never_to_answer_the_note_stands_before_it(monk
         one.loop.happen(lambda: one.majority.rulings.tell(Resume(2)))
         court.pass_time(2)
         (note,) = three.majority.rulings.retrials
-        three.loop.happen(lambda: three.majority.suspects.report(note, "differs"))
+        three.loop.happen(lambda: three.majority.suspects.try_report(note, "differs"))
         three.applier.until = FOR_EVER
         three.loop.happen(three.applier.advance)
         court.pass_time(2)

@@ -155,7 +155,7 @@ async def test_nobody_reports_what_a_majority_has_answered(three: Three) -> None
     three.answer(ONE, 1)
     three.answer(TWO, 1)
     await until(lambda: three.views[TWO].agreement.agreed == 1)
-    suspects.report(1, "ended")
+    suspects.try_report(1, "ended")
     await until(lambda: suspects.let_in(1))
     assert len(three.log) == 3
 
@@ -183,7 +183,7 @@ async def test_a_command_is_undecided_though_the_service_that_tried_it_is_gone(t
     one.suspects.failed(1, "ended")
     assert one.suspects.let_in(1)
     three.answer(ONE, 1)
-    one.suspects.report(1, "differs")
+    one.suspects.try_report(1, "differs")
     one.restart(0, 0, three.orderings[ONE].membership, SessionTable())
     await until(lambda: one.suspects.undecided == 1)
 

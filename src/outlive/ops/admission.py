@@ -154,9 +154,10 @@ class Admission:
             )
             raise IdentityRefused(
                 f"{change}, and the snapshots have failed a restore or a drill{way_back} - {self._directory.path}",
-                "if this change mends that, and answers requests as the last version did, add --keep-log; otherwise run"
-                " the last version once more, with the flag that mends it if there is one, drop the dead letter if"
-                f" writes are refused, and write once{self._how_to_undo()}; `outlive logs` says what failed",
+                "a warning above says what failed, or else `outlive logs`; if this change mends that, and answers"
+                " requests as the last version did, add --keep-log; otherwise first mend only that in the last version"
+                " (its code, such as a limit on bodies, or a flag), run it with --keep-log, drop the dead letter if"
+                f" writes are refused, and write once{self._how_to_undo()}",
             )
 
     def _undoes_deploy(self, cluster: ClusterInfo, version: Version) -> bool:

@@ -48,7 +48,7 @@ UNKNOWN says that there is no answer to hold a copy to. It matches every digest,
                                                                          (`Agreement.gap_end`)
 
 A copy that has lost its answer and hears only of failures is rebuilt and asked again. If it gives no answer then
-either, it stands before the command until the others agree, or an operator decides (`Suspects.report`).
+either, it stands before the command until the others agree, or an operator decides (`Suspects.try_report`).
 """
 
 from __future__ import annotations

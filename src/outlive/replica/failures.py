@@ -258,7 +258,7 @@ class Failures:
 
         If reads, passed calls or later commands were there too, a service may have been busy with those: then its
         silence says nothing of the command. Only one that is not agreed becomes a suspect: see `Suspects.failed`.
-        Call it last: the applier forgets here what was at the service.
+        Read what is in flight before you call it: the applier forgets that here.
         """
         if not self._applier.in_flight:
             return

@@ -546,7 +546,7 @@ class Majority:
         if self.agreement.given(index):
             answered = self.answered(index)
             parts = {} if answered is None else self.digest_of.parts(answered.outcome)
-            self.suspects.report(index, "differs", parts)
+            self.suspects.try_report(index, "differs", parts)
 
     def _on_ruled(self, index: Index) -> None:
         self.suspects.drop(index)

@@ -97,7 +97,7 @@ class Suspects:
         """The suspect that was last let in for its trial, until `failed` or `end_trial`.
 
         It is not reported meanwhile, whatever peers report: a copy must not say "never" of what is at its service.
-        It stays set after a trial that went well. That makes no false report, since `report` goes by the ledger."""
+        It stays set after a trial that went well. That makes no false report, since `try_report` goes by the ledger."""
         self._held = _Since(0, 0.0)
         """The command this copy stands before."""
         self._unruled = _Since(0, 0.0)
@@ -190,7 +190,7 @@ class Suspects:
             # With a pipeline, a later one may be the cause. Then this one gets through alone, and the next is first.
             self._suspects[first] = cause
         if first in self._suspects and (tried or self._needs_no_trial(first, hung=undisturbed and cause == "silent")):
-            self.report(first, cause)
+            self.try_report(first, cause)
 
     def end_trial(self) -> None:
         """Learn that a new service is about to get its first command, so no suspect is on trial.
@@ -200,7 +200,7 @@ class Suspects:
         """
         index, self._trying = self._trying, 0
         if index in self._suspects and self._needs_no_trial(index):
-            self.report(index, self._suspects[index])
+            self.try_report(index, self._suspects[index])
 
     def _needs_no_trial(self, index: Index, *, hung: bool = False) -> bool:
         """Say whether a suspect is reported untried: it `hung` an undisturbed service, or a peer has reported it.
@@ -209,7 +209,7 @@ class Suspects:
         """
         return (hung or NEVER in self._rulings.reported(index).values()) and not self._agreement.is_peer_past(index)
 
-    def report(self, index: Index, cause: Cause, parts: dict[str, bytes] | None = None) -> None:
+    def try_report(self, index: Index, cause: Cause, parts: dict[str, bytes] | None = None) -> None:
         """Commit this replica about a command that is not agreed, if it knows how it answered that.
 
         its ledger has    and it fails at the command now             and answers are split (`cause` is "differs")
@@ -249,7 +249,7 @@ class Suspects:
         """
         index = self._agreement.agreed + 1
         if (reports := self._rulings.reports.get(index)) and self._agreement.remembers(index):
-            self.report(index, next(iter(reports.values())).cause)
+            self.try_report(index, next(iter(reports.values())).cause)
 
     def drop(self, index: Index) -> None:
         """Learn that a command is set aside, so it needs no trial any more."""
@@ -258,7 +258,7 @@ class Suspects:
     def _on_report(self, report: Report) -> None:
         waits = report.index in self._suspects and report.index != self._trying
         if waits and report.answer == NEVER and self._needs_no_trial(report.index):
-            self.report(report.index, report.cause)
+            self.try_report(report.index, report.cause)
 
     def _save(self) -> None:
         if self._saving is None or self._saving.done():
