@@ -20,7 +20,7 @@ from outlive.ops.view import doubts
 from outlive.replica import drill
 from outlive.replica.difference import IDS, Difference
 from outlive.replica.download import Downloader
-from outlive.replica.drill import WORK, Drill, Parted, Stage, copied_errors, copied_log
+from outlive.replica.drill import WORK, Drill, DrillStatistics, Parted, Stage, copied_errors, copied_log
 from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.transfer import Transfer
 from outlive.replica.transfer_messages import Offer
@@ -289,6 +289,15 @@ async def test_a_drill_that_had_to_go_back_to_an_old_snapshot_is_not_repeated_at
     assert not one.drill._due()
 
 
+async def test_a_leader_tries_again_where_its_drill_had_failed(cluster: Cluster) -> None:
+    """It was a follower then. No other drill clears that failure, which has deploys refused."""
+    leader = cluster.members[0]
+    leader.drill._statistics = DrillStatistics("failed", "no memory", 0, 0)
+    await cluster.goes_on(4 * DISTANCE)
+    await until(lambda: not leader.drill.ended_badly)
+    assert len(leader.seen) == 1
+
+
 async def test_a_drill_whose_log_was_cut_waits_for_a_newer_snapshot(alone: Cluster) -> None:
     (one,) = alone.members
     one.drill._ready = lambda: False
@@ -342,13 +351,16 @@ async def test_a_drill_of_what_was_undone_meanwhile_counts_for_nothing(alone: Cl
     assert (one.drill.statistics().result, one.parted, one.copy.store.proven_slot) == ("none", [], 0)
 
 
-async def test_a_damaged_snapshot_is_not_held_against_the_service(alone: Cluster) -> None:
+@pytest.mark.parametrize("is_fetched", [False, True])
+async def test_a_damaged_snapshot_is_not_held_against_the_service(alone: Cluster, is_fetched: bool) -> None:
     """That would have the next deploy refused."""
     (one,) = alone.members
 
     def damage() -> None:
         with one.copy.store.held[-1].path.open("r+b") as file:
             file.write(b"damage")
+        if is_fetched:
+            one.copy.store.is_sound(one.copy.store.held[-1])
 
     one.report, one.meanwhile = DrillReport("failed", "the snapshot can't be read"), damage
     with capture_logs() as logs:

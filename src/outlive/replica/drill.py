@@ -1,4 +1,4 @@
-"""The restore drill: no snapshot stands for the log before a service was started from one.
+"""The restore drill: no log is trimmed at a snapshot before a service was started from that.
 
 Now and then one replica of the cluster has a stand-in begin with a snapshot, execute the log up to a later one, and
 compares the two states. The later one is a peer's, unless this is the only voter. So it also shows whether the two
@@ -12,9 +12,9 @@ copies are still equal. It takes place in a process of its own; here is decided 
 Which replica it falls to is drawn, with the last proven snapshot as the seed, so that they agree without a word. Where
 two think that it is theirs, only time is lost. Where there can be no drills, every snapshot counts as proven.
 
-No drill falls to a replica with a full disk, nor to the leader while it hears a peer with room. Their copies are
-checked only as the peer. As a rule the peer is whoever offers a snapshot first, so one that is always second would
-never be checked. Therefore a drill waits for a peer that is overdue (`_overdue`).
+No drill falls to a replica with a full disk, nor to the leader while it hears a peer with room (but see `_due`). Their
+copies are checked only as the peer. As a rule the peer is whoever offers a snapshot first, so one that is always second
+would never be checked. Therefore a drill waits for a peer that is overdue (`_overdue`).
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from outlive.errors import NetworkRefused
 from outlive.ordering import Delivered, Ordering
 from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.transfer import Transfer
-from outlive.storage.snapshots import ALL_PROVEN, WHOLE, Snapshot, SnapshotStore
+from outlive.storage.snapshots import ALL_PROVEN, DAMAGED, WHOLE, Snapshot, SnapshotStore
 from outlive.types import Index, ReplicaId, Slot
 
 log = structlog.get_logger(room="replica")
@@ -192,13 +192,19 @@ class Drill:
             self._store.prove(ALL_PROVEN)  # so none is ever due again; peers take it for no proof
 
     def _due(self) -> bool:
-        """Forget the checkpoints that a drill has covered, and say whether those since call for one here."""
+        """Forget the checkpoints that a drill has covered, and say whether those since call for one here.
+
+        One that failed here is tried again once a later one has passed elsewhere, also at the leader. Only a pass here
+        clears the failure, and until then deploys are refused.
+        """
         last = max(self._store.proven_slot, self._tried)
         self._taken = [slot for slot in self._taken if slot > last]
-        late_by = len(self._taken) - (limits.DRILL_CHECKPOINTS if last else 1)
-        if late_by < 0 or self._taken[-1] <= self._put_off:
+        if not self._taken or self._taken[-1] <= self._put_off:
             return False
-        return self._is_our_turn(late_by // limits.DRILL_CHECKPOINTS)
+        if self._statistics.result == "failed" and self._store.proven_slot > self._tried:
+            return True
+        late_by = len(self._taken) - (limits.DRILL_CHECKPOINTS if last else 1)
+        return late_by >= 0 and self._is_our_turn(late_by // limits.DRILL_CHECKPOINTS)
 
     def _is_our_turn(self, missed: int) -> bool:
         """Say whether it falls to this replica; to the leader only if no other one can hold it.
@@ -287,7 +293,9 @@ class Drill:
         self._conclude(self.review(report, end), start, end, taken_by)
 
     def _are_sound(self, *snapshots: Snapshot) -> bool:
-        """A borrowed one was verified as it came."""
+        """A borrowed one was verified as it came. A peer's fetch may have had one put aside meanwhile."""
+        if any(one.path.with_suffix(DAMAGED).exists() for one in snapshots):
+            return False
         return all(self._store.is_sound(one) for one in snapshots if one in self._store.held)
 
     async def _lay_out(self, start: Snapshot, end: Snapshot) -> None:

@@ -1,7 +1,8 @@
 """Trimming: how much of the log is no longer needed, and a warning where it can't be cut.
 
-The log is cut only at a snapshot that is here and is proven by a drill, and that one is kept. One that nobody has tried
-may be good for nothing, even if a later one was proven: its state may have been above the service's limit for a body.
+The log is trimmed only at a snapshot that is here and is proven by a drill, and that one is kept. One that nobody has
+tried may be good for nothing, even if a later one was proven: its state may have been above the service's limit for a
+body. (A replica with a gap in its log may have to begin it anew at an untried one: see `restore`.)
 
 Another must be here that is no older, in case either is damaged. That leaves one to about six distances between
 checkpoints (eight while a drill waits for a slow peer), and without drills one to two.
