@@ -2,6 +2,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import resource
+import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -108,6 +110,17 @@ async def test_an_ipv6_address(door: Door) -> None:
 async def test_an_address_in_use_is_refused(door: Door) -> None:
     with pytest.raises(NetworkRefused, match="can't listen"):
         await door.server.listen(door.address)
+
+
+async def test_a_lack_of_descriptors_is_told_like_an_address_in_use(door: Door) -> None:
+    before = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with socket.socket() as queue:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (1, before[1]))
+        try:
+            with pytest.raises(NetworkRefused, match="Too many open files - raise the limit"):
+                await door.server.listen("127.0.0.1:0", queue=queue)
+        finally:
+            resource.setrlimit(resource.RLIMIT_NOFILE, before)
 
 
 async def test_draining_answers_what_is_under_way_and_closes_the_rest(door: Door) -> None:

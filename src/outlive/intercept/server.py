@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import collections
 import contextlib
+import errno
 import socket
 import ssl
 from collections.abc import Mapping
@@ -100,16 +101,17 @@ class HttpServer:
         Raises `Misuse` for what is no address, `NetworkRefused` for one that can't be bound.
         """
         host, port = split_address(host_port, port_min=0)
-        own = None if queue is None else queue.dup()  # at once, for its owner may close it meanwhile
         loop = asyncio.get_running_loop()
         # So many are accepted in one go, before any can be refused.
         backlog = min(_BACKLOG, self._options.connections_max + self._options.refused_max)
         try:
+            own = None if queue is None else queue.dup()  # at once, for its owner may close it meanwhile
             listener = await loop.create_server(
                 lambda: Connection(self, loop), host, port, reuse_port=reuse_port, backlog=backlog, ssl=tls
             )
         except OSError as error:
-            raise NetworkRefused(f"can't listen on {host_port}: {error.strerror}", "choose a free address") from error
+            hint = "raise the limit of open files" if error.errno == errno.EMFILE else "choose a free address"
+            raise NetworkRefused(f"can't listen on {host_port}: {error.strerror}", hint) from error
         bound = listener.sockets[0].getsockname()
         address = join_address(bound[0], bound[1])
         self._listeners[address] = [listener]
