@@ -32,7 +32,7 @@ Cause = Literal["ended", "silent", "differs", "operator", "ends later", "alone"]
     ended, silent   the command ended the service or its connection, or took too long, and is set aside
     differs         the copies answer differently, and all writes are refused
     operator        an operator has set it aside
-    ends later      it was answered, and the service does not outlive it (see `inquest`)
+    ends later      most copies answered it, and the service ends at it or soon after, at some or all (see `inquest`)
     alone           a lone copy can't give the agreed answer again, and stays away
 """
 
