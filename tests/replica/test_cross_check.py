@@ -350,6 +350,23 @@ async def test_a_write_that_ends_the_restarted_service_counts_as_another_answer(
     assert (report.result, str(report.difference)) == found
 
 
+async def test_a_retry_that_ends_the_service_after_its_first_attempt_hides_no_loss(tmp_path: Path) -> None:
+    """That attempt had failed at the living copies."""
+    checked = Checked(tmp_path, (b"/orders", b"/coupons/a", b"/coupons/a", b"/orders", b"/orders"), refused=0)
+    shop, deaths = checked.shop, list[asyncio.Task[None]]()
+    checked._sessions, checked.errors = SessionTable(), {2: 500}
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("POST") and request.line.split()[1] in shop.state["used"]:
+            deaths.append(asyncio.create_task(checked.process.kill()))
+        else:
+            await shop.serve(request, writer)
+
+    shop.answer, shop.forgets = answer, ("last_id",)
+    report = await checked.report()
+    assert (report.result, str(report.difference), bool(deaths)) == ("failed", "GET /orders, its answer", True)
+
+
 async def test_an_export_that_fails_only_after_a_restore_is_a_failed_restore(checked: Checked) -> None:
     shop = checked.shop
 

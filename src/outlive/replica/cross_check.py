@@ -217,7 +217,12 @@ class _Check(NamedTuple):
         But later writes may need what it did before it failed. Then failures stay in; 503s only if there are no others.
         """
         failed = frozenset(at for at in failed_commands(self.living) if self.start is None or at > self.start.index)
-        plain = await self._straight(frozenset(), probes)
+        try:
+            plain = await self._straight(frozenset(), probes)
+        except Unanswered:  # a retry may end the service, if the attempt before it has succeeded here
+            if not failed:
+                raise
+            return await self._straight(failed, probes)
         if not (made_good := failed - failed_commands(plain[0].outcomes)):
             return plain
         straight, probes = await self._straight(made_good, plain[1])
