@@ -13,6 +13,7 @@ from outlive.ops import view
 from outlive.ops.cross_check import unchecked
 from outlive.ops.rundir import RunInfo
 from outlive.replica.drill_verdict import DrillReport
+from outlive.replica.read_back import NO_LOSS_SEEN
 
 READY = {
     "name": "r1",
@@ -105,7 +106,7 @@ def test_what_an_operator_has_to_see_to() -> None:
     assert view.troubles([READY, DOWN]) == []
     kept = READY | {"log_kept_why": "413"}
     assert view.troubles([kept, kept | {"name": "r2"}]) == [
-        "a restore or its drill failed (reported by r1, r2), and no log is cut meanwhile: 413"
+        "a restore or its drill failed (reported by r1, r2), and no log is cut at that snapshot: 413"
     ]
     starting = kept | {"state": "starting"}
     assert view.troubles([starting, starting | {"name": "r2"}])[-1].startswith("no copy serves: ")
@@ -177,6 +178,12 @@ def test_what_a_restored_service_may_lack_is_said_once() -> None:
     assert line.endswith("`outlive members replace r3`")
     (line,) = view.doubts([deployed, *[READY | {"state": "starting"}] * 2])
     assert line.endswith(f"has migrated it: /orders - {view.DEPLOY_HINT}"), "it is only the first to be restored"
+
+
+def test_a_deploy_is_not_blamed_for_what_the_running_version_forgets() -> None:
+    why = f"{NO_LOSS_SEEN} a start from its own snapshot changes GET /holds"
+    (line,) = view.doubts([READY | {"may_lack": why, "migrated": True}])
+    assert line.endswith(why)
 
 
 def test_a_newcomer_that_migrates_an_old_snapshot_is_not_to_be_replaced() -> None:

@@ -23,6 +23,7 @@ from rich.text import Text
 
 from outlive.ops.output import readable
 from outlive.ops.rundir import RunInfo
+from outlive.replica.read_back import NO_LOSS_SEEN
 
 Color = Literal["auto", "always", "never"]
 Row = Mapping[str, Any]
@@ -99,11 +100,11 @@ LEFT_OUT = (
 ONE_READER = "%s answers all reads meanwhile; to see what another copy holds, ask its app port (`outlive ps`)"
 UNDECIDED_HINT = "a copy that is away or behind may settle it; else see `outlive deadletter list`"
 LONG_OPEN = (
-    "writes wait for command %d, since no majority has given one answer to it yet - if the replicas can't settle that,"
-    " `outlive deadletter list` will have it"
+    "writes wait for command %d, since no majority has given one answer to it yet - that passes if services are only"
+    " starting; if the replicas can't settle it, `outlive deadletter list` will have it"
 )
 RESTARTS = "restarts of the service (%s), after a fault or for a peer's snapshot: `outlive logs` says which"
-NO_DRILL = "no replica has finished a restore drill since its last start: one begins after two new snapshots"
+NO_DRILL = "no replica has finished a restore drill since its last start: one begins within five new snapshots"
 NOBODY_RESTORED = (
     "no copy serves: if a new version can't take the old one's state,"
     " mend it and run with --keep-log, or run the old one again"
@@ -237,7 +238,7 @@ def _failed_restore(why: str, rows: Sequence[Row]) -> str:
     failed = [row for row in rows if row.get("log_kept_why") == why]
     passed = max((drill["compared"] for drill in map(_drill, rows) if drill.get("result") == "passed"), default=0)
     is_outdated = all(drill.get("why") == why and drill["compared"] < passed for drill in map(_drill, failed))
-    since = "but a later drill has passed elsewhere" if is_outdated else "and no log is cut meanwhile"
+    since = "but a later drill has passed elsewhere" if is_outdated else "and no log is cut at that snapshot"
     names = ", ".join(row["name"] for row in failed)  # not where it failed: replicas tell each other of lost state
     return f"a restore or its drill failed (reported by {names}), {since}: {why}"
 
@@ -342,7 +343,7 @@ def _may_lack(why: str, rows: Sequence[Row]) -> str:
     line = f"the state may differ from its snapshot, {unless}: {why}"
     others = [row for row in rows if row["state"] == "ready" and row not in doubted]  # the rest may yet say so too
     if 2 * len(others) <= len(rows):
-        return f"{line} - {DEPLOY_HINT}" if is_deploy else line
+        return f"{line} - {DEPLOY_HINT}" if is_deploy and not why.startswith(NO_LOSS_SEEN) else line
     if all(row.get("migrated") for row in doubted) and not any(row.get("migrated") for row in others):
         return f"{', '.join(names)} began with an earlier version's snapshot: {MIGRATED_HINT} - {why}"
     return f"{line} - only at {', '.join(names)}: if the others hold more, `outlive members replace {names[0]}`"

@@ -1,5 +1,5 @@
 """The desk takes calls from the front door, has them ordered, and answers them when they were applied here and a
-majority of the copies answered alike.
+majority of the copies answered alike (with `answers = "first"`, without that wait).
 
 A call that changes state becomes a `Command` and waits, by request id, until its answer here is agreed,
 whichever replica proposed it and however often. It is proposed again under the same id when the order has moved on
@@ -499,7 +499,7 @@ class AnswerDesk:
             self._flush_soon()
 
     def _release(self) -> None:
-        """Answer those whose command, and all before it, a majority answered as this copy did."""
+        """Answer those whose answer may leave: as a rule, once a majority gave it and all before it, too."""
         self._take_back()
         while self._unagreed and self._majority.may_answer(self._unagreed[0].applied_at):
             waiter = self._unagreed.popleft()

@@ -194,8 +194,8 @@ class Drill:
     def _due(self) -> bool:
         """Forget the checkpoints that a drill has covered, and say whether those since call for one here.
 
-        One that failed here is tried again once a later one has passed elsewhere, also at the leader. Only a pass here
-        clears the failure, and until then deploys are refused.
+        One that failed here is tried again once a later one has passed elsewhere, also at the leader. While this
+        sidecar lives, only a pass here clears the failure, and until then deploys are refused.
         """
         last = max(self._store.proven_slot, self._tried)
         self._taken = [slot for slot in self._taken if slot > last]

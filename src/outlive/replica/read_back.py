@@ -37,6 +37,7 @@ from outlive.storage.snapshots import Snapshot, SnapshotStore
 GIVEN_BACK = "given-back"
 """A directory beside the snapshot, with what the service gave out."""
 OF_THIS_VERSION = "this snapshot, or another of the same version,"
+NO_LOSS_SEEN = "no loss was seen in this one, but"
 OF_THE_RUNNING_VERSION = "a snapshot of the version that runs"
 MIGRATES_BY_CHANCE = (
     "two starts from the last version's snapshot differ in %s, so the copies would part (have the migration use neither"
@@ -95,7 +96,7 @@ class ReadBack(NamedTuple):
         if found.version == snapshot.manifest.version:
             return not_taken_back(found.read, OF_THIS_VERSION)
         known = not_taken_back(found.read, OF_THE_RUNNING_VERSION)  # by its export, or by the restore that all share
-        return msgspec.structs.replace(known, why=f"no loss was seen in this one, but {known.why}")
+        return msgspec.structs.replace(known, why=f"{NO_LOSS_SEEN} {known.why}")
 
 
 async def check_migration(stand_in: StandIn, given: Snapshot, back: Snapshot, report: DrillReport) -> DrillReport:

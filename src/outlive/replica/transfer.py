@@ -338,7 +338,7 @@ class Transfer:
             if (choice := to_keep or self._choice_to_borrow()) is None:
                 await self._news.wait()
                 continue
-            (source, offer), bans = choice, self.store.bans
+            (source, offer), bans, before = choice, self.store.bans, self._downloader.fetched.copy()
             try:
                 partial = await self._downloader.fetch(source, offer)
                 if to_keep:
@@ -349,7 +349,8 @@ class Transfer:
                 log.warning("snapshot not fetched", source=source, index=offer.index, why=str(error))
                 self._failed_at[source] = self._loop.time()
             else:
-                log.info("snapshot fetched", index=offer.index, bytes=offer.size, chunks=dict(self._downloader.fetched))
+                chunks = dict(self._downloader.fetched - before)
+                log.info("snapshot fetched", index=offer.index, bytes=offer.size, chunks=chunks)
                 self._came.set()
                 self._look()
 
