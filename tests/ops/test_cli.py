@@ -26,6 +26,7 @@ from outlive.ops.rundir import RunDirectory
         (("run",), 2, "no service to run - command line - end it with `-- CMD`"),
         (("run", "--", "no-such-program"), 2, "no such program: no-such-program"),
         (("run", "--", "sleep", "caf\udce9"), 2, r"not UTF-8: caf\xe9"),
+        (("run", "--data-dir", "caf\udce9", "--", "true"), 2, r"caf\xe9 - command line"),
         (("run", "--", "PORT=3 node a.js"), 2, "put `env` before variables"),
         (("run", "--storage", "fast", "--", "true"), 2, "'--storage': 'fast' is not one of 'sync', 'async', 'memory'"),
         (

@@ -14,7 +14,6 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from outlive.durable import as_text
 from outlive.errors import Misuse, OutliveError, StorageBroken
 
 _DISK_FAULTS = (errno.ENOSPC, errno.EDQUOT, errno.EIO)
@@ -28,9 +27,8 @@ def main() -> None:
     try:
         if not __debug__:
             raise Misuse("python -O leaves out the checks that keep replicas equal", "run outlive without it")
-        _refuse_other_than_text(arguments)
         code = _dispatch(arguments)
-        sys.stdout.flush()  # at the exit, its error could no longer be told in one line
+        print(end="", flush=True)  # at the exit, its error could no longer be told in one line; stdout may be None
     except OutliveError as error:
         if debug:
             raise
@@ -45,13 +43,6 @@ def main() -> None:
             raise
         code = _tell(_disk_fault(error))
     sys.exit(code)
-
-
-def _refuse_other_than_text(arguments: list[str]) -> None:
-    """Settings and records are UTF-8, and so could not hold such a word."""
-    for word in arguments:
-        if (text := as_text(word)) != word:
-            raise Misuse(f"this word is not UTF-8: {text} - command line", "rename it, or give it inside a script")
 
 
 def _disk_fault(error: OSError) -> StorageBroken:
