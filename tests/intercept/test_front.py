@@ -10,6 +10,7 @@ from tests.intercept.hostile import Answer, answers_of
 
 from outlive.intercept.policy import Mode, Route, RoutePolicy
 from outlive.protocols.problems import problem
+from outlive.replica.broken_off import BAD_UPSTREAM, broken_off
 from outlive.types import Outcome, ReadMode, Reply
 
 ID = bytes(range(16))
@@ -338,6 +339,14 @@ async def test_an_outcome_says_which_of_our_errors_it_was(door: Door) -> None:
         door.replica.outcomes[ID] = Reply(outcome, 41, ID)
         answer = await ask(door, b"GET /.well-known/outlive/outcomes/" + ID.hex().encode())
         assert json.loads(answer.body).get("code") == code
+
+
+async def test_an_outcome_says_that_a_success_had_begun(door: Door) -> None:
+    """Both are 502 `bad_upstream`, but only one counts as executed."""
+    for outcome, began in ((broken_off(201), 201), (BAD_UPSTREAM, None)):
+        door.replica.outcomes[ID] = Reply(outcome, 41, ID)
+        answer = await ask(door, b"GET /.well-known/outlive/outcomes/" + ID.hex().encode())
+        assert json.loads(answer.body).get("service_status") == began
 
 
 async def test_a_replica_that_cannot_tell_an_outcome_now_says_so(door: Door) -> None:

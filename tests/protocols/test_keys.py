@@ -30,3 +30,11 @@ def test_a_key_is_one_short_string(key: bytes, good: bool) -> None:
 def test_another_request_is_told_by_its_target_and_its_body() -> None:
     prints = {fingerprint_of(one) for one in (post(b"k"), post(b"l"), post(b"k", body=b"y"), post(b"k", target=b"/b"))}
     assert len(prints) == 3
+
+
+def test_another_request_is_told_by_the_method_that_a_field_names() -> None:
+    """Or a DELETE hears the success of a PUT, and is never executed."""
+    fields = (b"", b"X-HTTP-Method-Override: PUT\r\n", b"X-HTTP-Method-Override: DELETE\r\n", b"X-HTTP-Method: put\r\n")
+    prints = [fingerprint_of(parsed(b"POST /a HTTP/1.1\r\nHost: a\r\n%b\r\n" % field)) for field in fields]
+    assert len(set(prints)) == 3
+    assert prints[1] == prints[3]

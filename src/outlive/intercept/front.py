@@ -30,6 +30,7 @@ from outlive.protocols.keys import MEANT, fingerprint_of, is_key, scoped_key
 from outlive.protocols.problems import code_of, problem
 from outlive.protocols.requests import Request
 from outlive.protocols.upgrades import asks_for_events, asks_for_websocket, expected_accept
+from outlive.replica.broken_off import is_broken_off, service_status
 from outlive.replica.tunnels import Upgrade
 from outlive.types import Call, Index, Outcome, ReadMode, Reply
 
@@ -37,7 +38,8 @@ OUTCOMES_PATH = b"/.well-known/outlive/outcomes/"
 """Followed by a request id in hexadecimal: what became of it."""
 _CLOSING = (503, 504, 507)
 """Refusals that close the connection, so that the client reconnects elsewhere. Also, what became of one request of a
-connection must be known before the next is taken on it (P1, FIFO)."""
+connection must be known before the next is taken on it (P1, FIFO). An answer with an index leaves it open: that outcome
+is known, and is the same at every replica."""
 _RESERVED_PATH = b"/.well-known/outlive/"
 
 _REROUTING = PREFIX_FIELDS.union(METHOD_OVERRIDES)
@@ -54,6 +56,9 @@ _REQUEST_LINE = re.compile(rb"[^!-~]*+(?:GET[^!-~]|[^\n]*HTTP/[0-9._+-]++[^\n!-~
 _NO_HEAD = problem(405, "method_not_allowed", "HEAD is not taken where GET changes something", "Send GET.")
 _ORDERED_HEAD = Outcome(405, b"Allow: GET\r\n" + _NO_HEAD.head, _NO_HEAD.body)
 """Its answer ends with the head, while the handler may go on. That would be cut off elsewhere at each copy."""
+_REQUEST_AS_BODY = problem(
+    400, "bad_request", "The body begins like a request", "A service that does not read it might execute it."
+)
 
 
 class Desk(Protocol):
@@ -202,6 +207,8 @@ class Front:
         state = {"request_id": digits.decode(), "index": reply.index, "status": reply.outcome.status}
         if code := code_of(reply.outcome):
             state["code"] = code
+        if is_broken_off(reply.outcome):
+            state["service_status"] = service_status(reply.outcome)
         return Outcome(200, _JSON, msgspec.json.encode(state))
 
 
@@ -270,7 +277,7 @@ def _refuse(request: Request, route: Route) -> Outcome | None:
     if request.method == b"HEAD" and route.mode is Mode.ORDERED and "HEAD" not in map(str.upper, route.methods):
         return _ORDERED_HEAD
     if (reads or request.method == b"DELETE") and _REQUEST_LINE.match(request.body):
-        return _bad_field("The body begins like a request. A service that does not read it might execute it.")
+        return _REQUEST_AS_BODY
     if not reads and route.mode is Mode.ORDERED and has_several_ranges(request):  # without them it may do more
         return _bad_field("A write may name one range of bytes at most: send a request for each.")
     if b"idempotency-key" not in values:

@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterable
 
 from outlive import limits
+from outlive.protocols.fields import METHOD_OVERRIDES
 from outlive.protocols.requests import Request
 
 _KEY = re.compile(rb'"((?:[\x21\x23-\x5b\x5d-\x7e]|\\["\\])+)"|([\x21\x23-\x2b\x2d-\x5b\x5d-\x7e]+)')
@@ -30,8 +31,9 @@ def scoped_key(request: Request, scope: Iterable[bytes]) -> bytes:
 
 
 def fingerprint_of(request: Request) -> bytes:
-    """Return 16 bytes by which a key that comes back with another request is told; neither part holds a newline."""
-    line = b"%b %b\n" % (request.method, request.target)
+    """Return 16 bytes that tell whether a key has come back with another request. No part of `line` holds a newline."""
+    overrides = b"".join(b" " + (request.get(name) or b"") for name in METHOD_OVERRIDES if name in request.values)
+    line = b"%b %b%b\n" % (request.method, request.target, overrides.upper())
     return hashlib.blake2b(line + request.body, digest_size=16).digest()
 
 

@@ -142,12 +142,12 @@ class Waiter:
     """A command of one of our clients, until its answer may leave or its deadline comes."""
 
     __slots__ = (
-        "applied_at",
+        "applied_index",
         "born_at",
         "command",
         "deadline",
         "done",
-        "executed_at",
+        "executed_index",
         "fingerprint",
         "horizon",
         "leadership",
@@ -173,11 +173,11 @@ class Waiter:
         """Under which it was offered last: under another one it may be forgotten, for it went to who led before."""
         self.horizon: Slot | None = None
         """The end of the log when the command first seemed lost. If it is not met up to there, it is proposed again."""
-        self.applied_at: Index = 0
+        self.applied_index: Index = 0
         """Where this copy came to it in the log, be that a repeat. The reply leaves once that much is agreed."""
-        self.executed_at: Index = 0
+        self.executed_index: Index = 0
         """Where this copy executed it, or stored a refusal in its place; 0 before that, and for a repeat.
-        Say that 9 repeats 7. Then `applied_at` is 9, this is 0, and the reply tells index 7.
+        Say that 9 repeats 7. Then `applied_index` is 9, this is 0, and the reply tells index 7.
         It outlasts a rebuild, unlike `reply`: `_refusal_if_set_aside` looks the ruling up by it."""
         self.reply: Reply | None = None
         """This copy's answer, until a majority gave the same."""
@@ -482,8 +482,8 @@ class AnswerDesk:
             has_key = bool(waiter.fingerprint)  # without one, only this desk can have sent the command twice
             replayed = has_key and (applied.replayed or command.seed != waiter.seed)
             waiter.reply = Reply(applied.outcome, index, command.request_id, replayed)
-            waiter.applied_at, waiter.taken = applied.index, True
-            waiter.executed_at = index if first and first.index == applied.index else 0
+            waiter.applied_index, waiter.taken = applied.index, True
+            waiter.executed_index = index if first and first.index == applied.index else 0
             self._outbox.pop(command.request_id, None)
             self._unagreed.append(waiter)
         if self._unagreed:  # if peers were first, this one may leave now; the note that ends a retrial releases others
@@ -501,7 +501,7 @@ class AnswerDesk:
     def _release(self) -> None:
         """Answer those whose answer may leave: as a rule, once a majority gave it and all before it, too."""
         self._take_back()
-        while self._unagreed and self._majority.may_answer(self._unagreed[0].applied_at):
+        while self._unagreed and self._majority.may_answer(self._unagreed[0].applied_index):
             waiter = self._unagreed.popleft()
             reply = waiter.reply
             if reply is not None and self._waits(waiter):
@@ -538,7 +538,7 @@ class AnswerDesk:
             waited_long = not waiter.taken and now - waiter.born_at > limits.UNPROPOSED_SECONDS_MAX
             if refusal := self._refusal_if_set_aside(waiter):
                 self._forget(request_id, waiter)
-                waiter.done(Reply(refusal, waiter.executed_at, request_id))
+                waiter.done(Reply(refusal, waiter.executed_index, request_id))
             elif now >= waiter.deadline or waited_long or elsewhere:
                 self._expire(request_id, waiter)
             elif waiter.taken and waiter.reply is None and self._may_be_lost(waiter, now):
@@ -553,9 +553,9 @@ class AnswerDesk:
         The rebuild would tell the same, but too late for the client. It is a short cut, so only the letter of the
         last such ruling is kept. Others wait for the rebuild, and so does a command that got no answer here.
         """
-        if (letter := self._majority.last_set_aside) is None or not waiter.executed_at:
+        if (letter := self._majority.last_set_aside) is None or not waiter.executed_index:
             return None
-        ruling = self._majority.rulings.of(waiter.executed_at)
+        ruling = self._majority.rulings.of(waiter.executed_index)
         return refusal_for(letter) if ruling and ruling.blamed == letter.index else None
 
     def _expire(self, request_id: bytes, waiter: Waiter) -> None:

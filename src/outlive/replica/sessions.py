@@ -52,7 +52,8 @@ class Verdict(NamedTuple):
     the command                `outcome`             what else is set
     is executed                None                  nothing: this is EXECUTE
     is a repeat                the first answer      `replayed`
-    has a key that is no good  the refusal           nothing
+    reuses a key               KEY_REUSED            nothing
+    may be a forgotten repeat  WINDOW_EXPIRED        nothing
     is set aside               the refusal           `final`, and as a rule `letter`
     is left out                FAILED_BEFORE         `final` and `digest`
     is a note                  see `Majority.heed`   `digest`, if it ends a retrial
