@@ -94,6 +94,15 @@ def test_a_replica_is_not_needed_otherwise(states: str, answers: str | None) -> 
     refuse_if_needed("r1", rows(states, answers))
 
 
+def test_a_replica_that_may_break_a_tie_stays_while_it_replays() -> None:
+    """Once it is gone, nobody can tell what it had answered, and an operator has to decide."""
+    first, second, third = rows("replaying ready ready", "majority")
+    refuse_if_needed("r1", [first, second, third])
+    refuse_if_needed("r1", [first | {"state": "down"}, second | {"long_open": 7}, third])
+    with pytest.raises(Misuse, match="writes wait for command 7, and r1 may settle it"):
+        refuse_if_needed("r1", [first, second | {"long_open": 7}, third])
+
+
 def test_a_newcomer_that_is_not_ready_says_why() -> None:
     assert why_not_ready({"state": "ready", "why_rebuilt": "old news"}) == ""
     assert why_not_ready({"state": "replaying", "why_rebuilt": ""}) == "it is replaying"

@@ -30,11 +30,15 @@ def refuse_if_needed(name: str, rows: list[dict[str, Any]]) -> None:
     """Raise Misuse if writes would wait for a service without this replica. `rows` are the voters' from /status.
 
     The leader looks only at who votes, but an answer takes a majority of copies whose services run. A replica that
-    can't answer is never needed, or two of them would each keep the other in.
+    can't answer is never needed, or two of them would each keep the other in. One that replays is about to answer.
     """
     able = {row["name"] for row in rows if row["state"] in ("ready", "lagging")}
     if not any(row.get("answers") == "majority" for row in rows):  # a sidecar that is starting has not said
         return
+    replays = any(row["name"] == name and row["state"] == "replaying" for row in rows)
+    if replays and (index := max(row.get("long_open") or 0 for row in rows)):
+        what = f"writes wait for command {index}, and {name} may settle it once it has replayed the log"
+        raise Misuse(what, f"wait for that, then run `outlive members remove {name}`; nothing was removed")
     lacking = ", ".join(row["name"] for row in rows if row["state"] in ("starting", "replaying", "down"))
     if name in able and lacking and len(able) - 1 < majority(len(rows) - 1):
         what = f"without {name} too few copies could answer: the service of {lacking} is not ready"
