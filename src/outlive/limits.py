@@ -449,10 +449,10 @@ SESSION_SLICE = 512
 of this, so that tables at different indices have most slices, and so most chunks, in common."""
 
 CAPTURE_SECONDS_MAX = 60.0
-"""From the start to the end of taking or restoring a service's state; deliveries to this copy wait for so long."""
+"""To take a service's state; deliveries to this copy wait for so long. A restore has at least as long."""
 
 STATE_SILENCE_SECONDS_MAX = 10.0
-"""A service that gives or takes no byte of its state for so long has failed."""
+"""A service that gives no byte of its state for so long has failed. A restore may be silent for longer."""
 
 SNAPSHOT_TELL_SECONDS = 1.0
 """How often peers are told what snapshot is offered here."""

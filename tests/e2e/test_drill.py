@@ -110,6 +110,16 @@ def test_the_log_of_an_honest_service_is_trimmed_after_a_drill(
     assert noted.are_all_there()
 
 
+def test_a_restore_may_be_silent_for_longer_than_an_export(clusters: Clusters) -> None:
+    """A drill waited for it and living copies did not. So the log was cut, and none could start again."""
+    noted = Noted(clusters, "--slow", f"{limits.STATE_SILENCE_SECONDS_MAX + 1:.0f}")
+    noted.until(lambda found: all(one["snapshots"]["taken"] for one in found), "each has a snapshot")
+    noted.cluster.kill("r1", "app")
+    eventually(lambda: "service restored" in noted.cluster.log(), 30, "r1 has restored it")
+    assert noted.are_all_there()
+    assert "can't be restored" not in noted.cluster.log()
+
+
 def test_a_service_that_refuses_its_snapshot_keeps_its_log_and_starts_from_it(clusters: Clusters) -> None:
     """Each snapshot is taken, and none can be put back."""
     noted = Noted(clusters, *STRICT)

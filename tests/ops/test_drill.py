@@ -31,7 +31,7 @@ from outlive.replica import processes
 from outlive.replica.difference import Difference
 from outlive.replica.drill import WORK
 from outlive.replica.drill_verdict import INCOMPLETE, DrillReport
-from outlive.replica.drivers import DirectoryDriver
+from outlive.replica.drivers import SLOW_RESTORE_HINT, DirectoryDriver
 from outlive.storage.snapshots import SnapshotStore
 from outlive.strict_toml import dump
 
@@ -357,6 +357,26 @@ stand_in.main("drill", pathlib.Path(sys.argv[1]))
 """
 
 
+HASTY = """
+import pathlib, sys
+from outlive import limits
+from outlive.ops import stand_in
+
+limits.CAPTURE_SECONDS_MAX = 0.5
+stand_in.main("drill", pathlib.Path(sys.argv[1]))
+"""
+
+
+def test_a_drill_gives_a_restore_only_the_time_of_a_living_copy(tmp_path: Path) -> None:
+    """Otherwise the log is cut at a snapshot from which no copy can start."""
+    living = drilled(tmp_path, [*NOTES, "--slow", "3"], start_seconds=1)
+    home = given(living)
+    (home / drill.SETTINGS).write_text(dump(drill.stand_in_config(living, home)))
+    subprocess.run([sys.executable, "-c", HASTY, home], check=True)
+    report = msgspec.json.decode((home / drill.REPORT).read_bytes(), type=DrillReport)
+    assert report == DrillReport("failed", f"PUT /snapshot of the service is silent for 1 s - {SLOW_RESTORE_HINT}")
+
+
 def test_a_drill_ends_in_the_middle_of_a_long_comparison(tmp_path: Path) -> None:
     """TERM is all that it gets when its sidecar dies."""
     living = drilled(tmp_path, NOTES)
@@ -418,13 +438,15 @@ def test_an_inherited_variable_leads_to_the_stand_in(tmp_path: Path, monkeypatch
 
 def test_a_cross_check_waits_for_a_write_as_long_as_a_living_copy_does(tmp_path: Path) -> None:
     patient = msgspec.structs.replace(drilled(tmp_path, ["app"]), call_seconds=120)
-    assert drill.stand_in_config(patient, tmp_path / "drill", "cross-check").app.start_seconds == 120
+    assert drill.step_seconds(patient, "cross-check") == 120
 
 
-def test_a_cross_check_waits_for_a_start_and_a_restore_as_long_as_a_living_copy_does(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("start", "restore"), [(40, limits.CAPTURE_SECONDS_MAX), (200, 200)])
+def test_a_cross_check_waits_for_a_start_and_a_restore_as_long_as_a_living_copy_does(
+    tmp_path: Path, start: float, restore: float
+) -> None:
     """Otherwise a service with a large state would never be checked."""
-    told = drill.stand_in_config(drilled(tmp_path, ["app"], start_seconds=40), tmp_path / "drill", "cross-check")
-    assert told.app.start_seconds == 40 + limits.CAPTURE_SECONDS_MAX
+    assert drill.step_seconds(drilled(tmp_path, ["app"], start_seconds=start), "cross-check") == start + restore
 
 
 def test_a_place_may_be_written_with_a_slash_at_its_end(tmp_path: Path) -> None:

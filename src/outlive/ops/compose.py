@@ -157,15 +157,15 @@ def driver(config: SidecarConfig) -> StateDriver | None:
     snapshot, app = config.snapshot, config.app
     if config.state == "directory":
         assert app.state_dir is not None, "refused with the settings"
-        return DirectoryDriver(Path(app.state_dir), place(config).strays)
+        return DirectoryDriver(Path(app.state_dir), place(config).strays, app.start_seconds)
     if snapshot.driver == "http":
-        return HttpDriver(app.address, snapshot.get, snapshot.put)
+        return HttpDriver(app.address, snapshot.get, snapshot.put, app.start_seconds)
     if snapshot.driver == "command":
         environment = _environment(config)
         processes = processes_of(Path(config.data_dir))
         directory, enter = place(config).directory, functools.partial(enter_mounts, config)
         capture, restore = with_port(snapshot.capture, app.address), with_port(snapshot.restore, app.address)
-        return CommandDriver(capture, restore, environment, processes, directory, enter)
+        return CommandDriver(capture, restore, environment, processes, directory, enter, app.start_seconds)
     return None
 
 

@@ -29,6 +29,7 @@ from outlive.ops.procs import die_with_parent, give_way
 from outlive.replica.answers_directory import DIRECTORY_NAME, SINGLE_USE
 from outlive.replica.drill import Stage
 from outlive.replica.drill_verdict import DrillReport
+from outlive.replica.drivers import restore_seconds
 from outlive.replica.place import Place
 from outlive.replica.processes import signal_name
 from outlive.strict_toml import dump
@@ -81,7 +82,7 @@ async def perform(config: SidecarConfig, home: Path, job: Job) -> DrillReport:
     It gives way to other processes, except in a cross-check: one that runs out of time finds nothing.
     """
     try:
-        (home / SETTINGS).write_bytes(dump(stand_in_config(config, home, job)).encode())
+        (home / SETTINGS).write_bytes(dump(stand_in_config(config, home)).encode())
     except UnicodeEncodeError:  # the settings were read as UTF-8, so it is a variable that was added to them
         return DrillReport("failed", "a variable that names this copy's port or directory is not UTF-8")
     output = home.with_suffix(".log")
@@ -134,16 +135,20 @@ async def _end(child: asyncio.subprocess.Process) -> None:
         await child.wait()
 
 
-def stand_in_config(config: SidecarConfig, home: Path, job: Job = "drill") -> SidecarConfig:
-    """The settings of a stand-in for the service of `config`, with its places in `home`. Raises NetworkRefused.
+def step_seconds(config: SidecarConfig, job: Job) -> float:
+    """Return the time for each step of a stand-in.
 
-    Its `start_seconds` is the time for each of its steps: at least what a living copy has for a start with its restore,
-    or for a write. A cross-check gets no more than that, since a run waits for it.
+    It is at least what a living copy has for a start with its restore, or for a write. A cross-check gets no more than
+    that, since a run waits for it.
     """
+    start = config.app.start_seconds
+    living = max(start + restore_seconds(start), config.call_seconds)
+    return living if job == "cross-check" else max(living, limits.DRILL_SILENCE_SECONDS_MAX)
+
+
+def stand_in_config(config: SidecarConfig, home: Path) -> SidecarConfig:
+    """The settings of a stand-in for the service of `config`, with its places in `home`. Raises NetworkRefused."""
     free, app, snapshot = ports.pick(), config.app, config.snapshot
-    step_seconds = max(app.start_seconds + limits.CAPTURE_SECONDS_MAX, config.call_seconds)
-    if job != "cross-check":
-        step_seconds = max(step_seconds, limits.DRILL_SILENCE_SECONDS_MAX)
     assert app.place is not None
     seen = HOME if app.home else home
     named = ((app.place, "place"), (app.state_dir, "app"))
@@ -169,7 +174,6 @@ def stand_in_config(config: SidecarConfig, home: Path, job: Job = "drill") -> Si
             address=join_address(host, free.app),  # its command may name that host
             command=in_command(app.command),
             env=dict(variable.split("=", 1) for variable in variables) | {"OUTLIVE_REPLICA": home.name},
-            start_seconds=step_seconds,
             # If the living copy has given up its pipeline, each replay of a stand-in would learn why by a rebuild.
             pipeline=1 if Path(config.data_dir, DIRECTORY_NAME, SINGLE_USE).exists() else app.pipeline,
             state_dir=None if app.state_dir is None else str(seen / "app"),

@@ -32,7 +32,7 @@ from outlive.addresses import split_address
 from outlive.config import SidecarConfig, load_sidecar
 from outlive.errors import OutliveError
 from outlive.ops import compose
-from outlive.ops.drill import REPORT, SETTINGS, STARTS, Job
+from outlive.ops.drill import REPORT, SETTINGS, STARTS, Job, step_seconds
 from outlive.ops.mounts import show_home
 from outlive.ops.rundir import CLUSTER_NAME
 from outlive.ops.version import Stopped
@@ -58,7 +58,7 @@ STEP_LIMITS = (
     "STATE_SILENCE_SECONDS_MAX",
     "DRILL_SILENCE_SECONDS_MAX",
 )
-"""All become a stand-in's `start_seconds`. `drill.stand_in_config` says how long that is for each job."""
+"""A stand-in has `step_seconds` for each of these, and for a start: it may get little of the processor."""
 
 
 def main(job: Job, home: Path, *living: str) -> None:
@@ -66,8 +66,6 @@ def main(job: Job, home: Path, *living: str) -> None:
     if job != "cross-check":  # which opens a replica's own log
         os.fsync = lambda fd: None  # nothing here has to survive, and the log of the living copy needs the disk
     config = load_sidecar(home / SETTINGS)
-    for name in STEP_LIMITS:
-        setattr(limits, name, config.app.start_seconds)
     if config.app.home is not None:
         show_home(Path(config.app.home))
     try:
@@ -90,8 +88,10 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path, living: Sequ
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     # A long comparison keeps the loop from seeing that signal. The alarm ends this process then.
     signal.signal(signal.SIGTERM, lambda *_: signal.alarm(math.ceil(limits.SERVICE_PORT_SECONDS_MAX)))
+    # First, so that a restore has only a living copy's time. Or the log is cut at a snapshot that no copy can restore.
     driver = compose.driver(config)
     assert driver is not None
+    config = _allow_more_time(config, job)
     # Directories that need not last are not flushed to the disk.
     service = compose.service(msgspec.structs.replace(config, state="volatile"))
     options = compose.copy_options(config, first_life=True)
@@ -111,6 +111,13 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path, living: Sequ
     if config.app.home is None and (path := living_path(work.parents[2], data, directories)):
         return DrillReport("failed", LEADS_TO_LIVING % path)
     return await carry_out(stand_in, start, end, entries, copied_errors(work))
+
+
+def _allow_more_time(config: SidecarConfig, job: Job) -> SidecarConfig:
+    seconds = step_seconds(config, job)
+    for name in STEP_LIMITS:
+        setattr(limits, name, seconds)
+    return msgspec.structs.replace(config, app=msgspec.structs.replace(config.app, start_seconds=seconds))
 
 
 def _count_start(tally: Path) -> None:

@@ -36,6 +36,7 @@ from outlive.errors import Misbehaviour
 from outlive.replica.processes import MARK, Processes
 
 NO_ROUTE_HINT = "add a GET that gives out all state, and a PUT that takes it back: see docs/new-version.md"
+SLOW_RESTORE_HINT = "if the restore needs more time, raise start_seconds above that"
 PIECE_BYTES = 64 * 1024
 NAME_BYTES_MAX = 3800
 """Of a path in a directory's state. Linux allows 4,095, which has to hold the directory of a restore or a drill too."""
@@ -74,11 +75,18 @@ class StateDriver(Protocol):
         ...
 
 
-class Deadline:
-    """CAPTURE_SECONDS_MAX from now on."""
+def restore_seconds(start_seconds: float) -> float:
+    """Return how long a restore may take. It can be raised, since the log before the snapshot may be gone."""
+    return max(limits.CAPTURE_SECONDS_MAX, start_seconds)
 
-    def __init__(self) -> None:
-        self._at = time.monotonic() + limits.CAPTURE_SECONDS_MAX
+
+class Deadline:
+    """The end of a capture that begins now, or of a restore that has `seconds`."""
+
+    def __init__(self, seconds: float | None = None) -> None:
+        self._hint = SLOW_RESTORE_HINT if seconds else ""
+        self._seconds = seconds or limits.CAPTURE_SECONDS_MAX
+        self._at = time.monotonic() + self._seconds
 
     @property
     def left(self) -> float:
@@ -88,7 +96,7 @@ class Deadline:
     def check(self) -> None:
         """Raise `Misbehaviour` if it has passed."""
         if self.left <= 0:
-            raise Misbehaviour(f"the state takes longer than {limits.CAPTURE_SECONDS_MAX:g} s")
+            raise Misbehaviour(f"the state takes longer than {self._seconds:g} s", self._hint)
 
     def watch(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
         """Pass on pieces until it has passed."""
@@ -118,11 +126,12 @@ class HttpDriver:
     name = "http"
     offline = False
 
-    def __init__(self, address: str, get: str, put: str) -> None:
+    def __init__(self, address: str, get: str, put: str, start_seconds: float = 0) -> None:
         self.is_port_shared: Callable[[], bool] = lambda: False
         """Whether another program listens there. It may be gone again by the time that the caller looks."""
         self._host, self._port = split_address(address)
         self._get, self._put = get, put
+        self._restore_seconds = restore_seconds(start_seconds)
 
     def capture(self, sink: Sink) -> None:
         """Write the service's answer to `sink`; an answer of which it can't be told that it is whole is refused."""
@@ -145,12 +154,12 @@ class HttpDriver:
                 raise Misbehaviour(f"the answer to GET {self._get} broke off, {left} bytes before its end")
 
     def restore(self, size: int, pieces: Iterator[bytes]) -> None:
-        """Send the state to the service."""
+        """Send the state to the service. That may be silent for all of the time, as while it parses a large one."""
         first = next(pieces, b"")
         guess = "application/json" if first.startswith((b"{", b"[")) else "application/octet-stream"
         fields = {"Content-Length": str(size), "Content-Type": self._media_type() or guess}
-        with self._exchange("PUT", self._put) as connection:
-            deadline = Deadline()
+        with self._exchange("PUT", self._put, self._restore_seconds) as connection:
+            deadline = Deadline(self._restore_seconds)
             try:
                 connection.request("PUT", self._put, deadline.watch(itertools.chain((first,), pieces)), fields)
             except ConnectionError:  # a service may refuse a large body without reading it
@@ -174,8 +183,10 @@ class HttpDriver:
         return response.getheader("Content-Type", "") if response.status == http.HTTPStatus.OK else ""
 
     @contextlib.contextmanager
-    def _exchange(self, method: str, path: str) -> Iterator[http.client.HTTPConnection]:
-        connection = http.client.HTTPConnection(self._host, self._port, timeout=limits.STATE_SILENCE_SECONDS_MAX)
+    def _exchange(self, method: str, path: str, seconds: float | None = None) -> Iterator[http.client.HTTPConnection]:
+        """A restore brings its own `seconds` for a silence."""
+        silence = seconds or limits.STATE_SILENCE_SECONDS_MAX
+        connection = http.client.HTTPConnection(self._host, self._port, timeout=silence)
         connection.response_class = FinalResponse
         try:
             was_shared = self.is_port_shared()  # the other may stop listening as soon as it has accepted us
@@ -183,7 +194,10 @@ class HttpDriver:
             if was_shared or self.is_port_shared():
                 raise Misbehaviour(f"{method} {path} is not sent: another program listens on the service's port")
             yield connection
-        except (ConnectionError, TimeoutError, http.client.HTTPException) as error:
+        except TimeoutError as error:
+            what = f"{method} {path} of the service is silent for {silence:g} s"
+            raise Misbehaviour(what, SLOW_RESTORE_HINT if seconds else "") from error
+        except (ConnectionError, http.client.HTTPException) as error:
             raise Misbehaviour(f"{method} {path} of the service fails: {error!r}") from error
         finally:
             connection.close()
@@ -222,7 +236,9 @@ class CommandDriver:
         processes: Processes,
         directory: Path | None = None,
         before_exec: Callable[[], None] = lambda: None,
+        start_seconds: float = 0,
     ) -> None:
+        self._restore_seconds = restore_seconds(start_seconds)
         self._before_exec = before_exec
         self._capture_command = list(capture_command)
         self._restore_command = list(restore_command)
@@ -240,18 +256,21 @@ class CommandDriver:
 
     def restore(self, size: int, pieces: Iterator[bytes]) -> None:
         """Feed the hook."""
-        env, deadline = self._env | {"OUTLIVE_SNAPSHOT_BYTES": str(size)}, Deadline()
+        env, deadline = self._env | {"OUTLIVE_SNAPSHOT_BYTES": str(size)}, Deadline(self._restore_seconds)
         with self._running(self._restore_command, env, subprocess.PIPE, subprocess.DEVNULL, deadline) as process:
             assert process.stdin is not None
             os.set_blocking(process.stdin.fileno(), False)
+            is_whole = True
             try:
                 for piece in pieces:
                     rest = memoryview(piece)
                     while rest:
                         rest = rest[os.write(_once_ready(process.stdin, select.POLLOUT, deadline), rest) :]
-            except BrokenPipeError as error:
-                raise Misbehaviour(f"hook {self._restore_command[0]!r} did not read all of the state") from error
+            except BrokenPipeError:  # its exit code comes first: that tells more
+                is_whole = False
             process.stdin.close()
+        if not is_whole:
+            raise Misbehaviour(f"hook {self._restore_command[0]!r} did not read all of the state")
 
     def _enter(self) -> None:
         """Run in the hook, between fork and exec."""
@@ -318,7 +337,8 @@ class DirectoryDriver:
     name = "directory"
     offline = True
 
-    def __init__(self, directory: Path, strays: Callable[[], Sequence[str]] = tuple) -> None:
+    def __init__(self, directory: Path, strays: Callable[[], Sequence[str]] = tuple, start_seconds: float = 0) -> None:
+        self._restore_seconds = restore_seconds(start_seconds)
         self._directory = directory
         self._strays = strays
 
@@ -349,7 +369,7 @@ class DirectoryDriver:
             remove_tree(leftover)
         fresh.mkdir(parents=True)
         try:
-            with _archive(pieces) as archive:
+            with _archive(Deadline(self._restore_seconds).watch(pieces)) as archive:
                 _extract(archive, fresh, self._directory.absolute())
         except tarfile.TarError as error:
             raise Misbehaviour(f"the state is no tar archive: {error}") from error
@@ -361,7 +381,7 @@ class DirectoryDriver:
 
 
 def _archive(pieces: Iterator[bytes]) -> tarfile.TarFile:
-    source = cast("IO[bytes]", PiecesReader(Deadline().watch(pieces)))
+    source = cast("IO[bytes]", PiecesReader(pieces))
     return tarfile.open(fileobj=source, mode="r|", bufsize=PIECE_BYTES)
 
 

@@ -10,7 +10,7 @@ It differs from a living copy in this:
     it waits at the end     and at each restart, as for a checkpoint (`_stop_at`)
     it has its own limits   `ops/stand_in.py` sets four `limits` for its process, and a caller may limit the whole job
 
-It all belongs in a process of its own, beside which nobody waits.
+It blocks for long, so it all belongs in a process of its own.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 With `--ids`, each note gets a random id, which no answer shows. With `--limit N` a body of more than N bytes is
 refused, as web frameworks do by default. With `--forget`, notes that are restored have lost their text.
-With `--stamp`, they get the time of the restore.
+With `--stamp`, they get the time of the restore. With `--slow N`, a restore takes N seconds.
 `GET /last` tells the last note, which no snapshot holds. Nor does one hold the likes that `POST /like` counts.
 """
 
@@ -20,6 +20,7 @@ OPTIONS = argparse.ArgumentParser()
 OPTIONS.add_argument("--ids", action="store_true")
 OPTIONS.add_argument("--forget", action="store_true")
 OPTIONS.add_argument("--stamp", action="store_true")
+OPTIONS.add_argument("--slow", type=int, default=0)
 OPTIONS.add_argument("--limit", type=int, default=1 << 30)
 
 notes: list[dict[str, str]] = []
@@ -54,6 +55,8 @@ class Notes(BaseHTTPRequestHandler):
         if len(state) > options.limit:
             self.answer(413, {"error": "request entity too large"})
             return
+        for _ in range(options.slow):
+            time.sleep(1)
         with lock:
             notes[:] = [{"text": ""} if options.forget else note for note in json.loads(state)]
             for note in notes if options.stamp else ():
