@@ -449,7 +449,7 @@ SESSION_SLICE = 512
 of this, so that tables at different indices have most slices, and so most chunks, in common."""
 
 CAPTURE_SECONDS_MAX = 60.0
-"""To take a service's state; deliveries to this copy wait for so long. A restore has at least as long."""
+"""To take a service's state; deliveries to this copy wait for so long."""
 
 STATE_SILENCE_SECONDS_MAX = 10.0
 """A service that gives no byte of its state for so long has failed. A restore may be silent for longer."""
@@ -485,8 +485,8 @@ costs two starts of the service, and as a rule less than the distance between tw
 CLOCK_STEP_SECONDS = 1.0
 """Between two stand-ins that are compared, so that a clock in whole seconds shows."""
 DRILL_SILENCE_SECONDS_MAX = 300.0
-"""A stand-in that gets no further for so long is given up: it has to start and to take its whole state meanwhile, on a
-busy machine with what others leave of the processor."""
+"""A stand-in that gets no further for so long is given up. On a busy machine it has to start and to give out its state
+with what others leave of the processor. Its restore has only the time of a living copy."""
 
 SAMPLES_MAX = 8
 """Sample reads that peers know of; as many again may be new. Each is asked twice while writes to the copy wait."""

@@ -22,7 +22,6 @@ from tests.ops.test_compose import config
 from tests.replica.parts import MemoryOrdering, batch_of, command, free_address, until
 from tests.storage.made import made
 
-from outlive import limits
 from outlive.config import AppConfig, SidecarConfig, SnapshotConfig, load_sidecar
 from outlive.ops import drill, ports
 from outlive.ops.rundir import CLUSTER_NAME
@@ -31,7 +30,7 @@ from outlive.replica import processes
 from outlive.replica.difference import Difference
 from outlive.replica.drill import WORK
 from outlive.replica.drill_verdict import INCOMPLETE, DrillReport
-from outlive.replica.drivers import SLOW_RESTORE_HINT, DirectoryDriver
+from outlive.replica.drivers import RESTORE_SECONDS, SLOW_RESTORE_HINT, DirectoryDriver
 from outlive.storage.snapshots import SnapshotStore
 from outlive.strict_toml import dump
 
@@ -359,10 +358,10 @@ stand_in.main("drill", pathlib.Path(sys.argv[1]))
 
 HASTY = """
 import pathlib, sys
-from outlive import limits
 from outlive.ops import stand_in
+from outlive.replica import drivers
 
-limits.CAPTURE_SECONDS_MAX = 0.5
+drivers.RESTORE_SECONDS = 0.5
 stand_in.main("drill", pathlib.Path(sys.argv[1]))
 """
 
@@ -441,7 +440,7 @@ def test_a_cross_check_waits_for_a_write_as_long_as_a_living_copy_does(tmp_path:
     assert drill.step_seconds(patient, "cross-check") == 120
 
 
-@pytest.mark.parametrize(("start", "restore"), [(40, limits.CAPTURE_SECONDS_MAX), (200, 200)])
+@pytest.mark.parametrize(("start", "restore"), [(40, RESTORE_SECONDS), (200, 200)])
 def test_a_cross_check_waits_for_a_start_and_a_restore_as_long_as_a_living_copy_does(
     tmp_path: Path, start: float, restore: float
 ) -> None:

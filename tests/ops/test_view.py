@@ -368,6 +368,7 @@ def test_a_failure_that_a_replay_has_left_out_is_named() -> None:
 def test_a_crash_loop_shows_while_the_copy_is_ready_in_between() -> None:
     (line,) = view.doubts([READY, READY | {"name": "r2", "keeps_restarting": True}])
     assert "the service at r2 keeps being restarted" in line
+    assert not view.doubts([READY | {"keeps_restarting": True, "why_not_up": "it ended"}]), "`troubles` says more"
 
 
 @pytest.mark.parametrize(("passed", "said"), [(5, "no log is cut"), (15, "a later drill has passed")])

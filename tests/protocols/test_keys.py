@@ -32,9 +32,8 @@ def test_another_request_is_told_by_its_target_and_its_body() -> None:
     assert len(prints) == 3
 
 
-def test_another_request_is_told_by_the_method_that_a_field_names() -> None:
+def test_another_request_is_told_by_the_method_or_the_prefix_that_a_field_names() -> None:
     """Or a DELETE hears the success of a PUT, and is never executed."""
-    fields = (b"", b"X-HTTP-Method-Override: PUT\r\n", b"X-HTTP-Method-Override: DELETE\r\n", b"X-HTTP-Method: put\r\n")
+    fields = (b"", b"X-HTTP-Method-Override: PUT\r\n", b"X-HTTP-Method-Override: DELETE\r\n", b"X-Script-Name: /a\r\n")
     prints = [fingerprint_of(parsed(b"POST /a HTTP/1.1\r\nHost: a\r\n%b\r\n" % field)) for field in fields]
-    assert len(set(prints)) == 3
-    assert prints[1] == prints[3]
+    assert len(set(prints)) == 4

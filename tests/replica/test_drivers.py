@@ -17,6 +17,7 @@ from tests.replica.parts import Answer, Request, TinyService, free_address, hang
 
 from outlive import limits
 from outlive.errors import Misbehaviour
+from outlive.replica import drivers
 from outlive.replica.drivers import CommandDriver, HttpDriver, StateDriver
 from outlive.replica.processes import processes_of
 
@@ -47,6 +48,8 @@ def restore(driver: StateDriver, data: bytes, piece: int = 50_000) -> None:
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "CAPTURE_SECONDS_MAX", 0.2)
     monkeypatch.setattr(limits, "STATE_SILENCE_SECONDS_MAX", 0.2)
+    monkeypatch.setattr(drivers, "RESTORE_SECONDS", 0.2)
+    monkeypatch.setattr(drivers, "TYPE_SECONDS", 0.2)
 
 
 # --- http ------------------------------------------------------------------------------------------------------------
@@ -146,6 +149,7 @@ async def test_a_restore_whose_answer_breaks_off_has_failed(service: TinyService
 
 async def test_an_answer_that_drips_is_given_up(service: TinyService, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "CAPTURE_SECONDS_MAX", 0.2)
+    monkeypatch.setattr(drivers, "RESTORE_SECONDS", 0.2)
 
     async def drip(_: Request, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 100000\r\n\r\n")
@@ -171,6 +175,22 @@ async def test_a_service_that_does_not_take_its_state_is_told_of(
     service.answer = refuse
     with pytest.raises(Misbehaviour, match="PUT /"):
         await asyncio.to_thread(restore, HttpDriver(service.address, "/", "/"), STATE)
+
+
+async def test_a_stand_in_waits_no_longer_for_the_type_of_a_state(
+    service: TinyService, hasty: None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It raises the limits of a capture. Living copies would have to guess a type that it has waited for."""
+
+    async def take_only(request: Request, writer: asyncio.StreamWriter) -> None:
+        await (raw(http(b"", 415)) if request.line.startswith("PUT") else hang)(request, writer)
+
+    service.answer = take_only
+    driver = HttpDriver(service.address, "/", "/", start_seconds=30)
+    monkeypatch.setattr(limits, "STATE_SILENCE_SECONDS_MAX", 20)
+    with pytest.raises(Misbehaviour, match="415"):
+        async with asyncio.timeout(10):
+            await asyncio.to_thread(restore, driver, b"x")
 
 
 def test_a_service_that_does_not_listen_has_no_state() -> None:
@@ -229,6 +249,7 @@ def test_a_hook_fails_in_time_if_a_child_holds_its_pipe(
 ) -> None:
     """The hook itself ends well, but the state may be cut short."""
     monkeypatch.setattr(limits, "CAPTURE_SECONDS_MAX", 0.5)
+    monkeypatch.setattr(drivers, "RESTORE_SECONDS", 0.5)
     code = f"import subprocess; subprocess.Popen(['sleep', '20'], start_new_session={own_session}); print('half')"
     try:
         with pytest.raises(Misbehaviour, match="takes longer than"):

@@ -103,18 +103,19 @@ async def test_a_contract_service_whose_call_is_reset_is_not_believed_though_no_
         await copy.close()
 
 
-async def test_a_contract_service_that_does_not_tell_its_index_is_named_once() -> None:
+@pytest.mark.parametrize(("body", "status"), [(b"", 404), (b'{"index": -1}', 200)])
+async def test_a_contract_service_that_does_not_tell_its_index_is_named_once(body: bytes, status: int) -> None:
     copy = Copy("contract")
 
     async def lacks_the_route(request: Request, writer: asyncio.StreamWriter) -> None:
-        writer.write(http(b"", 404))
+        writer.write(http(body, status))
 
     copy.tiny.answer = lacks_the_route
     try:
         with capture_logs() as logs:
             copy.run()
             await until(lambda: len(copy.tiny.got) >= 3)
-        assert "GET /last-index is answered with 404" in copy.recovery.starter.why_stuck
+        assert f"GET /last-index is answered with {status}" in copy.recovery.starter.why_stuck
         assert sum("/last-index" in line["event"] for line in logs) == 1
         copy.tiny.answer = saves_its_index(copy)
         await copy.ready(0)

@@ -135,14 +135,17 @@ async def _end(child: asyncio.subprocess.Process) -> None:
         await child.wait()
 
 
-def step_seconds(config: SidecarConfig, job: Job) -> float:
-    """Return the time for each step of a stand-in.
+def comeback_seconds(config: SidecarConfig) -> float:
+    """Return the time that a living copy has for a start with its restore."""
+    return config.app.start_seconds + restore_seconds(config.app.start_seconds)
 
-    It is at least what a living copy has for a start with its restore, or for a write. A cross-check gets no more than
-    that, since a run waits for it.
+
+def step_seconds(config: SidecarConfig, job: Job) -> float:
+    """Return the time for each step of a stand-in: at least what a living copy has to come back, or for a write.
+
+    A cross-check gets no more than that, since a run waits for it.
     """
-    start = config.app.start_seconds
-    living = max(start + restore_seconds(start), config.call_seconds)
+    living = max(comeback_seconds(config), config.call_seconds)
     return living if job == "cross-check" else max(living, limits.DRILL_SILENCE_SECONDS_MAX)
 
 

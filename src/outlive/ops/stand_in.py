@@ -32,7 +32,7 @@ from outlive.addresses import split_address
 from outlive.config import SidecarConfig, load_sidecar
 from outlive.errors import OutliveError
 from outlive.ops import compose
-from outlive.ops.drill import REPORT, SETTINGS, STARTS, Job, step_seconds
+from outlive.ops.drill import REPORT, SETTINGS, STARTS, Job, comeback_seconds, step_seconds
 from outlive.ops.mounts import show_home
 from outlive.ops.rundir import CLUSTER_NAME
 from outlive.ops.version import Stopped
@@ -58,7 +58,8 @@ STEP_LIMITS = (
     "STATE_SILENCE_SECONDS_MAX",
     "DRILL_SILENCE_SECONDS_MAX",
 )
-"""A stand-in has `step_seconds` for each of these, and for a start: it may get little of the processor."""
+"""A stand-in has `step_seconds` for each of these, and for a start: it may get little of the processor.
+A restore has only the time of a living copy: see `drivers.RESTORE_SECONDS`."""
 
 
 def main(job: Job, home: Path, *living: str) -> None:
@@ -88,12 +89,10 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path, living: Sequ
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     # A long comparison keeps the loop from seeing that signal. The alarm ends this process then.
     signal.signal(signal.SIGTERM, lambda *_: signal.alarm(math.ceil(limits.SERVICE_PORT_SECONDS_MAX)))
-    # First, so that a restore has only a living copy's time. Or the log is cut at a snapshot that no copy can restore.
     driver = compose.driver(config)
     assert driver is not None
-    config = _allow_more_time(config, job)
     # Directories that need not last are not flushed to the disk.
-    service = compose.service(msgspec.structs.replace(config, state="volatile"))
+    service = compose.service(msgspec.structs.replace(_allow_more_time(config, job), state="volatile"))
     options = compose.copy_options(config, first_life=True)
     addresses, directories = living[:2], living[2:]
     own = homes(work, [config.app.address, config.client, *addresses])
@@ -139,7 +138,7 @@ async def _read_back(
         config.app.home is None and living_path(work.parents[2], given.service(), directories)
     ):
         return report  # a second copy might write into the living one's files
-    return await check_migration(stand_in, given, back, report)
+    return await check_migration(stand_in, given, back, report, comeback_seconds(config))
 
 
 def living_path(living: Path, data: Iterable[bytes], directories: Sequence[str]) -> str:

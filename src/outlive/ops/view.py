@@ -304,7 +304,7 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     lines += dict.fromkeys(filter(None, (row.get("unchecked") for row in rows)))
     for name in (row["name"] for row in rows if row.get("keeps_failing")):
         lines.append(f"{name} keeps ending: `outlive logs {name}` says why")
-    for name in (row["name"] for row in rows if row.get("keeps_restarting")):
+    for name in (row["name"] for row in rows if row.get("keeps_restarting") and not row.get("why_not_up")):
         lines.append(f"the service at {name} keeps being restarted: `outlive logs {name}` says why")
     failing = dict.fromkeys(filter(None, (row.get("may_be_lost") for row in rows)))
     lines += [f"a write may be lost: {what}" for what in failing]

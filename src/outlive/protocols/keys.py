@@ -11,10 +11,12 @@ import re
 from collections.abc import Iterable
 
 from outlive import limits
-from outlive.protocols.fields import METHOD_OVERRIDES
+from outlive.protocols.fields import METHOD_OVERRIDES, PREFIX_FIELDS
 from outlive.protocols.requests import Request
 
 _KEY = re.compile(rb'"((?:[\x21\x23-\x5b\x5d-\x7e]|\\["\\])+)"|([\x21\x23-\x2b\x2d-\x5b\x5d-\x7e]+)')
+_REROUTING = (*METHOD_OVERRIDES, *sorted(PREFIX_FIELDS))
+"""They change the method or the path. `Host` is left out, since a retry may go to another replica."""
 
 MEANT = "Idempotency-Key is one string of 1 to 256 visible ASCII characters; quote one with a comma."
 
@@ -32,8 +34,8 @@ def scoped_key(request: Request, scope: Iterable[bytes]) -> bytes:
 
 def fingerprint_of(request: Request) -> bytes:
     """Return 16 bytes that tell whether a key has come back with another request. No part of `line` holds a newline."""
-    overrides = b"".join(b" " + (request.get(name) or b"") for name in METHOD_OVERRIDES if name in request.values)
-    line = b"%b %b%b\n" % (request.method, request.target, overrides.upper())
+    rerouting = b"".join(b" " + (request.get(name) or b"") for name in _REROUTING if name in request.values)
+    line = b"%b %b%b\n" % (request.method, request.target, rerouting)
     return hashlib.blake2b(line + request.body, digest_size=16).digest()
 
 

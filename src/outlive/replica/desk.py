@@ -109,7 +109,7 @@ def outcome_unknown(request_id: bytes) -> Outcome:
     return problem(
         504,
         "outcome_unknown",
-        "It is not known in time whether the request was executed",
+        "It is not known here yet whether the request was executed",
         "ask /.well-known/outlive/outcomes/ for its request id, or repeat it if it bore an Idempotency-Key",
         request_id=request_id,
     )
@@ -375,8 +375,8 @@ class AnswerDesk:
         if not self._ordering.writable:
             return Reply(DISK_FULL, 0, request_id)
         if (halt := self._applier.sessions.halt) is not None:
-            executed = self._applier.sessions.has_forgotten_answer(request_id)  # it must not come under a new key
-            return Reply(WINDOW_EXPIRED if executed else refusal_for(halt), 0, request_id)
+            may_have_run = self._applier.sessions.has_forgotten_answer(request_id)  # it must not come under a new key
+            return Reply(WINDOW_EXPIRED if may_have_run else refusal_for(halt), 0, request_id)
         if self._admission.too_late(self._backlog(), deadline - self._loop.time()):
             return Reply(TOO_SLOW, 0, request_id)
         return None

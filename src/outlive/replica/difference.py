@@ -139,7 +139,8 @@ def differences(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[st
     places = room.resolve() / "one", room.resolve() / "other"
     for snapshot, place in zip((one, other), places, strict=True):
         if snapshot.manifest.driver == DirectoryDriver.name:
-            DirectoryDriver(place).restore(snapshot.service_size, snapshot.service())
+            driver = DirectoryDriver(place, start_seconds=limits.CAPTURE_SECONDS_MAX)  # no restore that is on trial
+            driver.restore(snapshot.service_size, snapshot.service())
         else:
             with place.open("wb") as file:
                 file.writelines(snapshot.service())

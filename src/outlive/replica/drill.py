@@ -36,6 +36,7 @@ from outlive.durable import remove_tree
 from outlive.errors import NetworkRefused
 from outlive.ordering import Delivered, Ordering
 from outlive.replica.drill_verdict import DrillReport
+from outlive.replica.drivers import SLOW_RESTORE_HINT
 from outlive.replica.transfer import Transfer
 from outlive.storage.snapshots import ALL_PROVEN, DAMAGED, WHOLE, Snapshot, SnapshotStore
 from outlive.types import Index, ReplicaId, Slot
@@ -333,8 +334,7 @@ class Drill:
             self._store.prove(start.slot, start.hash)
             log.info("restore drill passed", **facts)
         elif before != report.result or parted is not None:  # each parting stops writes anew
-            hint = FULL_DISK_HINT if os.strerror(errno.ENOSPC) in report.why else _HINTS[report.result]
-            log.error(_TOLD[report.result], **facts, hint=hint)
+            log.error(_TOLD[report.result], **facts, hint=_hint(report))
         if parted is not None:
             equal_until = self._equal_until(start)
             self.on_parted(Parted(start.index + 1, end.index, str(parted), parted.cause, equal_until, taken_by))
@@ -360,6 +360,12 @@ _HINTS = {
         " GET that changes state a route of mode `ordered`"
     ),
 }
+
+
+def _hint(report: DrillReport) -> str:
+    if SLOW_RESTORE_HINT in report.why:
+        return "a drill gives way to other processes, so a busy machine may be the cause; later drills will tell"
+    return FULL_DISK_HINT if os.strerror(errno.ENOSPC) in report.why else _HINTS[report.result]
 
 
 def _link_snapshots(home: Path, *snapshots: Snapshot) -> None:

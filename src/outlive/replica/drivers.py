@@ -37,6 +37,11 @@ from outlive.replica.processes import MARK, Processes
 
 NO_ROUTE_HINT = "add a GET that gives out all state, and a PUT that takes it back: see docs/new-version.md"
 SLOW_RESTORE_HINT = "if the restore needs more time, raise start_seconds above that"
+RESTORE_SECONDS = 60.0
+"""The least time that a restore gets. Unlike the limits of a capture, it is the same for a stand-in. Otherwise the log
+would be cut at a snapshot that no living copy can restore."""
+TYPE_SECONDS = 10.0
+"""How long a restore waits for the empty service to name its media type. That is the same for a stand-in, too."""
 PIECE_BYTES = 64 * 1024
 NAME_BYTES_MAX = 3800
 """Of a path in a directory's state. Linux allows 4,095, which has to hold the directory of a restore or a drill too."""
@@ -77,7 +82,7 @@ class StateDriver(Protocol):
 
 def restore_seconds(start_seconds: float) -> float:
     """Return how long a restore may take. It can be raised, since the log before the snapshot may be gone."""
-    return max(limits.CAPTURE_SECONDS_MAX, start_seconds)
+    return max(RESTORE_SECONDS, start_seconds)
 
 
 class Deadline:
@@ -136,7 +141,7 @@ class HttpDriver:
     def capture(self, sink: Sink) -> None:
         """Write the service's answer to `sink`; an answer of which it can't be told that it is whole is refused."""
         deadline = Deadline()
-        with self._exchange("GET", self._get) as connection:
+        with self._exchange("GET", self._get, limits.STATE_SILENCE_SECONDS_MAX) as connection:
             connection.request("GET", self._get)
             response = connection.getresponse()
             if response.status == http.HTTPStatus.NOT_FOUND:
@@ -167,6 +172,7 @@ class HttpDriver:
                     raise
                 raise Misbehaviour(f"PUT {self._put} is answered with {response.status}") from None
             response = connection.getresponse()
+            deadline.check()
             _discard_body(response, deadline)
             if response.status // 100 != 2:
                 raise Misbehaviour(f"PUT {self._put} is answered with {response.status}")
@@ -174,18 +180,16 @@ class HttpDriver:
     def _media_type(self) -> str:
         """Return the type that the service gives its state, if it has one: many frameworks read no body of another."""
         try:
-            with self._exchange("GET", self._get) as connection:
+            with self._exchange("GET", self._get, TYPE_SECONDS) as connection:
                 connection.request("GET", self._get)
                 response = connection.getresponse()
-                _discard_body(response, Deadline())  # little: the service has only just been started
+                _discard_body(response, Deadline(self._restore_seconds))  # little: the service is empty
         except Misbehaviour:  # an empty service may fail at that; if it is broken, the PUT will tell
             return ""
         return response.getheader("Content-Type", "") if response.status == http.HTTPStatus.OK else ""
 
     @contextlib.contextmanager
-    def _exchange(self, method: str, path: str, seconds: float | None = None) -> Iterator[http.client.HTTPConnection]:
-        """A restore brings its own `seconds` for a silence."""
-        silence = seconds or limits.STATE_SILENCE_SECONDS_MAX
+    def _exchange(self, method: str, path: str, silence: float) -> Iterator[http.client.HTTPConnection]:
         connection = http.client.HTTPConnection(self._host, self._port, timeout=silence)
         connection.response_class = FinalResponse
         try:
@@ -196,7 +200,7 @@ class HttpDriver:
             yield connection
         except TimeoutError as error:
             what = f"{method} {path} of the service is silent for {silence:g} s"
-            raise Misbehaviour(what, SLOW_RESTORE_HINT if seconds else "") from error
+            raise Misbehaviour(what, SLOW_RESTORE_HINT if method == "PUT" else "") from error
         except (ConnectionError, http.client.HTTPException) as error:
             raise Misbehaviour(f"{method} {path} of the service fails: {error!r}") from error
         finally:

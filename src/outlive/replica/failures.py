@@ -41,7 +41,7 @@ READS_HINT = 'a read may have held the service up: look for "a read got no answe
 
 
 class Failures:
-    """Judges the failures of one copy's service. `reset_penalties` is called if a command is to blame for one."""
+    """Judges the failures of one copy's service. `reset_penalties` is called where the copy is not to blame."""
 
     def __init__(
         self,
@@ -258,6 +258,7 @@ class Failures:
 
         If reads, passed calls or later commands were there too, a service may have been busy with those: then its
         silence says nothing of the command. Only one that is not agreed becomes a suspect: see `Suspects.failed`.
+        The `cause` "ended" stands for the service or for its connection.
         Read what is in flight before you call it: the applier forgets that here.
         """
         if not self._applier.in_flight:

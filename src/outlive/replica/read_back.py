@@ -99,16 +99,21 @@ class ReadBack(NamedTuple):
         return msgspec.structs.replace(known, why=f"{NO_LOSS_SEEN} {known.why}")
 
 
-async def check_migration(stand_in: StandIn, given: Snapshot, back: Snapshot, report: DrillReport) -> DrillReport:
-    """Return "parted" unless a second start from `given` also comes to `back`; else the `report` on the first."""
+async def check_migration(
+    stand_in: StandIn, given: Snapshot, back: Snapshot, report: DrillReport, seconds: float
+) -> DrillReport:
+    """Return "parted" if a second start from `given` does not come to `back`; else the `report` on the first.
+
+    That start has only so many `seconds`, since the living copy serves nobody meanwhile.
+    """
     await asyncio.sleep(limits.CLOCK_STEP_SECONDS)
     try:
-        async with asyncio.timeout(limits.SERVICE_START_SECONDS_MAX):  # the copy serves nobody meanwhile
+        async with asyncio.timeout(seconds):
             await asyncio.to_thread(stand_in.find_nothing)
             second = await stand_in.carry_on(given)
         place = stand_in.between(back, second.state)
     except (OutliveError, OSError) as error:
-        why = str(error) or f"a second copy did not come up within {limits.SERVICE_START_SECONDS_MAX:g} s"
+        why = str(error) or f"a second copy did not come up within {seconds:g} s"
         return msgspec.structs.replace(report, why=f"{report.why}; it is unknown if all copies do the same: {why}")
     return DrillReport("parted", MIGRATES_BY_CHANCE % (place.where, shlex.quote(place.pattern))) if place else report
 

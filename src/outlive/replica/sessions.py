@@ -35,7 +35,7 @@ OUTCOME_OVERHEAD_BYTES = 256
 
 
 class Session(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A request id that was executed, at which index, and what came of it."""
+    """A request id that had its turn, at which index, and what came of it: an answer, or a final refusal."""
 
     index: Index
     fingerprint: bytes
@@ -171,7 +171,7 @@ class SessionTable:
         return EXECUTE
 
     def has_forgotten_answer(self, request_id: bytes) -> bool:
-        """Say whether the request with this key was executed, and its outcome is no longer stored."""
+        """Say whether the request with this key has had its turn, and its outcome is no longer stored."""
         return request_id in self._keys
 
     def store(self, index: Index, command: Command, outcome: Outcome, shared_bytes: int = 0) -> None:

@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable
-from typing import Literal, NamedTuple
+from typing import Annotated, Literal, NamedTuple
 
 import msgspec
 import structlog
@@ -39,7 +39,7 @@ from outlive.types import Index, Outcome, Slot
 
 log = structlog.get_logger(room="replica")
 
-NO_INDEX_HINT = 'in state contract a service has to answer it with 200 and {"index": N}, once it has loaded'
+NO_INDEX_HINT = 'in state contract a service has to answer it with 200 and {"index": N}, from 0 on, once it has loaded'
 BEHIND_SNAPSHOT = "the service is behind the snapshot, so that replaces its own state"
 BEHIND_HINT = "what the export forgets is lost here; if the last requests were refused, store their index too"
 ANOTHER_LOG = (
@@ -56,7 +56,7 @@ LAST_INDEX_CALL = b"GET /last-index HTTP/1.1\r\nHost: %b\r\n\r\n"
 class LastIndex(msgspec.Struct, frozen=True):
     """What a contract service answers to GET /last-index."""
 
-    index: int
+    index: Annotated[int, msgspec.Meta(ge=0)]
 
 
 class Interrupted(NamedTuple):
