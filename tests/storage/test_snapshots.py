@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import random
+import shutil
 import signal
 import subprocess
 import sys
@@ -59,6 +60,15 @@ def test_of_two_at_one_slot_the_later_is_the_newest_also_after_a_restart(tmp_pat
             made(store, 7, b"%d" % number, version=version)
         for again in (store, SnapshotStore(tmp_path / str(number), CLUSTER)):
             assert [one.manifest.version for one in again.held] == ["new", "old"]
+
+
+def test_a_directory_that_was_removed_is_made_again(tmp_path: Path) -> None:
+    store = SnapshotStore(tmp_path / "snapshots", CLUSTER)
+    made(store, 7, STATE)
+    shutil.rmtree(tmp_path / "snapshots")
+    made(store, 9, STATE)
+    for again in (store, SnapshotStore(tmp_path / "snapshots", CLUSTER)):
+        assert [one.slot for one in again.held] == [9]
 
 
 def test_an_empty_service_has_a_snapshot_too(store: SnapshotStore) -> None:

@@ -17,6 +17,7 @@ from tests.transport.host import FACTS, HELLO, ME, PEER, Host, at_end, free_addr
 from outlive import limits
 from outlive.errors import Misbehaviour, Misuse, NetworkRefused
 from outlive.transport import Channel, MeshOptions
+from outlive.transport.acquaintances import Acquaintances
 from outlive.transport.tcp import TcpMesh
 from outlive.types import Membership, ReplicaId, founding
 from outlive.wire import Refusal, encode_commits, encode_frame
@@ -201,6 +202,21 @@ class TestStores:
 
 
 class TestAddresses:
+    async def test_a_beat_that_fails_is_reported_at_once(self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        """A replica without it looks well, but no longer remembers enough to refuse a disk that was set back."""
+
+        def lack_memory(_: Acquaintances) -> None:
+            raise MemoryError
+
+        reported: list[BaseException] = []
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: reported.append(context["exception"]))
+        monkeypatch.setattr(Acquaintances, "save", lack_memory)
+        mesh = Host(tmp_path).mesh
+        await mesh.start()
+        await until(lambda: bool(reported))
+        assert isinstance(reported[0].__cause__, MemoryError)
+        await mesh.close()
+
     async def test_a_taken_address_is_refused_by_name(self, host: Host, tmp_path: Path) -> None:
         second = mesh_of_one(tmp_path, host.address)
         with pytest.raises(NetworkRefused, match=f"{host.address} can't be listened on"):

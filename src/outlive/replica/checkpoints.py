@@ -31,6 +31,7 @@ from outlive.replica.notes import FOR_EVER
 from outlive.replica.samples import Samples
 from outlive.storage.manifest import Chunk, Facts, Manifest
 from outlive.storage.snapshots import Snapshot, SnapshotStore, SnapshotWriter
+from outlive.tasks import start_watched
 from outlive.types import Index, Membership, ReplicaId
 
 log = structlog.get_logger(room="replica")
@@ -194,8 +195,8 @@ class Checkpoints:
             log.warning("no last snapshot was taken in time", hint="a deploy needs one; `--keep-log` does not")
 
     def has_snapshot_at(self, index: Index | None) -> bool:
-        """Say whether the newest one was taken there."""
-        return bool(self._store.held) and self._store.held[0].index == index
+        """Say whether the newest one was taken there, and nobody has removed its file."""
+        return any(one.index == index and one.path.exists() for one in self._store.held[:1])
 
     @property
     def _halted(self) -> bool:
@@ -216,7 +217,7 @@ class Checkpoints:
             self._applier.resume(stretch)
         elif not self.under_way:
             self._respite.begin(stretch)
-            self._task = asyncio.create_task(self._take(self._applier.facts(), stretch))
+            self._task = start_watched(self._take(self._applier.facts(), stretch))
         else:
             self._skip(stretch)
 

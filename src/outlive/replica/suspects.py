@@ -47,6 +47,7 @@ from outlive.replica.answers import UNKNOWN
 from outlive.replica.notes import NEVER, Cause, Report
 from outlive.replica.reports import load_reports, save_reports
 from outlive.replica.rulings import Rulings
+from outlive.tasks import start_watched
 from outlive.types import Index, ReplicaId
 
 log = structlog.get_logger(room="replica")
@@ -262,7 +263,7 @@ class Suspects:
 
     def _save(self) -> None:
         if self._saving is None or self._saving.done():
-            self._saving = self._loop.create_task(self._save_and_tell())
+            self._saving = start_watched(self._save_and_tell())
 
     async def _save_and_tell(self) -> None:
         """A report is proposed once it is durable: after a restart this replica must stand by it."""

@@ -417,6 +417,7 @@ class SnapshotStore:
 
     def writer(self) -> SnapshotWriter:
         """Begin a snapshot."""
+        self._remake_directory()
         self._writer = writer = SnapshotWriter(self, self._directory / f"{next(self._numbers)}{NEW}")
         return writer
 
@@ -430,6 +431,7 @@ class SnapshotStore:
 
         Raises `StorageBroken` if it is no manifest that this release reads, or another cluster's.
         """
+        self._remake_directory()
         draft = Partial(self._directory / NEW, data)
         if draft.manifest.cluster != self._cluster:
             raise StorageBroken(f"snapshot is of cluster {draft.manifest.cluster!r}, not of {self._cluster!r}")
@@ -506,6 +508,15 @@ class SnapshotStore:
     def is_banned(self, index: Index) -> bool:
         """Say whether a ban has named an index. A peer that has not read its note may still offer such a snapshot."""
         return any(first <= index <= last for first, last in self._banned)
+
+    def _remake_directory(self) -> None:
+        """Somebody may have removed it to make room. Without a new snapshot, the state would end with the service."""
+        if not self._directory.exists():
+            log.error("the snapshots were removed from the disk", directory=str(self._directory))
+            with self._lock:
+                self._held = ()
+            self._directory.mkdir(mode=0o700, exist_ok=True)
+            fsync_path(self._directory.parent)
 
     def _prune(self) -> None:
         now = self._clock()

@@ -24,6 +24,7 @@ import structlog
 from outlive.addresses import Address, is_loopback, is_unspecified, split_address
 from outlive.errors import Broken, Misbehaviour, Misuse, NetworkRefused
 from outlive.limits import HELLO_SECONDS_MAX, MESH_BEAT_SECONDS, RECONNECT_SECONDS_MAX
+from outlive.tasks import start_watched
 from outlive.transport import MeshOptions, StoreFacts, TransportStatistics
 from outlive.transport.acquaintances import Acquaintances, Unwelcome
 from outlive.transport.connection import Connection, Gate
@@ -106,7 +107,7 @@ class TcpMesh:
             raise NetworkRefused(what, "free the address or set another") from error
         for link in self._links.values():
             self._dial(link)
-        self._beating = loop.create_task(self._beat())
+        self._beating = start_watched(self._beat())
         if self._awaits_objections:
             await asyncio.sleep(OBJECTION_SECONDS)
 
@@ -161,7 +162,7 @@ class TcpMesh:
         """Stop dialling and listening, and drop every connection."""
         self._closing.set()
         self._gate.closed = True
-        if self._beating:
+        if self._beating and not self._beating.done():  # a failure was reported when it came
             await self._beating
         for task in self._dialling.values():
             task.cancel()
@@ -211,7 +212,7 @@ class TcpMesh:
             self._dial(self._links[peer])
 
     def _dial(self, link: Link) -> None:
-        self._dialling[link.replica] = asyncio.get_running_loop().create_task(link.keep_dialled())
+        self._dialling[link.replica] = start_watched(link.keep_dialled())
 
     def _drop(self, peer: ReplicaId) -> None:
         link = self._links.pop(peer, None)
