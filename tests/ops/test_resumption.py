@@ -221,10 +221,13 @@ def test_a_deploy_with_a_damaged_log_says_how_to_get_to_a_run_that_can_replace_i
         resumed.prepare(left.cluster, Version(["two"], {}), keep_log=False)
 
 
+@pytest.mark.parametrize("confirmed_before_the_stop", [1, 2])
 def test_stop_names_a_replica_that_alone_lacks_the_last_snapshot(
-    left: Left, capsys: pytest.CaptureFixture[str]
+    left: Left, capsys: pytest.CaptureFixture[str], confirmed_before_the_stop: int
 ) -> None:
-    commands._warn_before_deploy(left.directory, [{"confirmed": 2, "blocking_letter": 0, "log_kept_why": ""}])
+    commands._warn_before_deploy(
+        left.directory, [{"confirmed": confirmed_before_the_stop, "blocking_letter": 0, "log_kept_why": ""}]
+    )
     assert "no last snapshot was taken at r3;" in capsys.readouterr().err
 
 

@@ -332,9 +332,11 @@ def _warn_before_deploy(directory: RunDirectory, rows: list[view.Row]) -> None:
     """Say if there is no sound last snapshot, or the operator would learn it only when a deploy is refused."""
     cluster, last = directory.known_cluster(), max((row["confirmed"] for row in rows), default=0)
     replicas = directory.stopped(cluster) if last and cluster else []
+    newest = {one.name: max((snapshot.index for snapshot in one.held()), default=0) for one in replicas}
+    last = max([last, *newest.values()])  # clients may have written since the status was asked for
     if any(row.get("blocking_letter") for row in rows):
         print(f"warning: {HALTED_AT_STOP}", file=sys.stderr)
-    elif behind := [replica.name for replica in replicas if all(one.index < last for one in replica.held())]:
+    elif behind := [name for name, index in newest.items() if index < last]:
         print(f"warning: {NO_LAST_SNAPSHOT % ', '.join(behind)}", file=sys.stderr)
     elif why := next(filter(None, (row["log_kept_why"] for row in rows)), ""):
         print(f"warning: a restore or its drill has failed, so a deploy may be refused: {why}", file=sys.stderr)
