@@ -231,6 +231,16 @@ def test_stop_names_a_replica_that_alone_lacks_the_last_snapshot(
     assert "no last snapshot was taken at r3;" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(("ran", "warns"), [(VERSION, False), (Version(["two"], {}), True)])
+def test_stop_says_if_a_migration_is_in_no_snapshot(
+    left: Left, capsys: pytest.CaptureFixture[str], ran: Version, warns: bool
+) -> None:
+    left.resume("passed")
+    left.directory.remember(msgspec.structs.replace(left.cluster, versions=[ran], may_have_migrated=True))
+    commands._warn_before_deploy(left.directory, [{"confirmed": 2, "blocking_letter": 0, "log_kept_why": ""}])
+    assert (commands.MIGRATED_AT_STOP in capsys.readouterr().err) == warns
+
+
 def test_damaged_settings_are_named_and_cost_no_state(left: Left) -> None:
     home, notes = left.replicas[0].directory.parent, list[str]()
     (home / "sidecar.toml").write_bytes(b"\xff\0")

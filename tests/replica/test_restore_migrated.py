@@ -9,7 +9,7 @@ from tests.replica.parts import MemoryOrdering, batch_of, command
 from tests.storage.made import CLUSTER, made
 
 from outlive.replica.drivers import DirectoryDriver
-from outlive.replica.restore import Doubt, RestoreFailed, Restorer
+from outlive.replica.restore import Doubt, PassedOver, RestoreFailed, Restorer
 from outlive.replica.stand_in import _nobody
 from outlive.storage.snapshots import Snapshot, SnapshotStore
 
@@ -29,3 +29,18 @@ async def test_a_migration_by_chance_gets_no_second_try(tmp_path: Path) -> None:
         assert await restorer.newest() is old
         with pytest.raises(RestoreFailed, match=r"^two starts differ$"):
             await restorer.confirm(old)
+
+
+async def test_a_version_that_is_rolled_back_need_not_take_a_later_snapshot(tmp_path: Path) -> None:
+    """It counted as a failed restore, and the next deploy was refused."""
+    store, ordering = SnapshotStore(tmp_path, CLUSTER), MemoryOrdering([batch_of(command(n)) for n in range(10)])
+    own, later = made(store, 5, version="old"), made(store, 10, b"no archive", version="new")
+    driver = DirectoryDriver(tmp_path / "app")
+    driver.name = later.manifest.driver
+    restorer = Restorer(store, driver, ordering, _nobody)
+    restorer.version = "old"
+    with pytest.raises(RestoreFailed, match="tried once more"):
+        await restorer.restore(later)
+    with pytest.raises(PassedOver, match="no tar archive"):
+        await restorer.restore(later)
+    assert (restorer.failure, restorer.rolled_back, await restorer.newest()) == ("", True, own)

@@ -58,6 +58,14 @@ def test_the_log_is_trimmed_once(ordering: MemoryOrdering, tmp_path: Path) -> No
     assert one._store.log_start() == 40  # type: ignore[union-attr]
 
 
+@pytest.mark.parametrize("removed", [0, 1])
+def test_no_log_is_cut_if_a_snapshot_was_removed(ordering: MemoryOrdering, tmp_path: Path, removed: int) -> None:
+    one = trimmer(ordering, tmp_path, {})
+    sorted(tmp_path.iterdir())[removed].unlink()
+    one.look()
+    assert ordering.base.slot == 0
+
+
 def test_no_log_is_cut_once_snapshots_are_known_to_lack_state(ordering: MemoryOrdering, tmp_path: Path) -> None:
     """A drill may have proven one by luck, before a read showed it."""
     one = trimmer(ordering, tmp_path, {})

@@ -54,6 +54,7 @@ from outlive.strict_toml import Sourced
 RUN_START_SECONDS_MAX = 330.0
 """How long `stop` waits for a run that is starting: a little more than its cross-check may take."""
 HALTED_AT_STOP = "writes are refused, so no last snapshot is taken - before a deploy, run again and drop the letter"
+MIGRATED_AT_STOP = "no snapshot holds what this version may have migrated - before a deploy, run it and write once"
 NO_LAST_SNAPSHOT = "no last snapshot was taken at %s; a deploy needs it, a restart does not - `outlive logs` says why"
 
 Consensus = Annotated[
@@ -340,6 +341,10 @@ def _warn_before_deploy(directory: RunDirectory, rows: list[view.Row]) -> None:
         print(f"warning: {NO_LAST_SNAPSHOT % ', '.join(behind)}", file=sys.stderr)
     elif why := next(filter(None, (row["log_kept_why"] for row in rows)), ""):
         print(f"warning: a restore or its drill has failed, so a deploy may be refused: {why}", file=sys.stderr)
+    elif cluster and cluster.may_have_migrated and replicas:
+        taken_by = {snapshot.manifest.version for replica in replicas for snapshot in replica.held()[:1]}
+        if cluster.versions[0].digest not in taken_by:
+            print(f"warning: {MIGRATED_AT_STOP}", file=sys.stderr)
 
 
 def _wait_while_starting(directory: RunDirectory) -> None:

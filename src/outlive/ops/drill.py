@@ -136,7 +136,7 @@ async def _end(child: asyncio.subprocess.Process) -> None:
 
 
 def comeback_seconds(config: SidecarConfig) -> float:
-    """Return the time that a living copy has for a start with its restore."""
+    """Return the sum of a living copy's limits for a start and for a restore."""
     return config.app.start_seconds + restore_seconds(config.app.start_seconds)
 
 

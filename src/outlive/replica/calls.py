@@ -48,7 +48,7 @@ class Fate(enum.Enum):
 
     NOT_SENT = "nothing was sent: the service takes no connection or has ended, or the call was given up before"
     LOST = "the connection ended before an answer began that is surely this call's"
-    UNANSWERED = "a new connection was closed soon, in order and without an answer: the handler has raised"
+    UNANSWERED = "a new connection was closed soon, in order and without an answer: as a rule the handler has raised"
     CUT_OFF = "a timeout or a firewall may have ended a new connection: the handler may have succeeded"
     BROKEN = "the connection ended in the middle of the answer"
     MALFORMED = "the answer broke the protocol, or a bound"
@@ -330,7 +330,7 @@ class Connection(asyncio.Protocol):
         """Learn what the end of the connection means for the calls on it."""
         transport, self._transport = self._transport, None
         if exc is not None and self._calls and transport is not None and (rest := _left_in(transport)):
-            self.data_received(rest)
+            self.data_received(rest)  # an answer in there leaves now, and the next call may start on another connection
         if self._finishing is not None:
             self._finish(self._finishing)
             return

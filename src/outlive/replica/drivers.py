@@ -355,10 +355,12 @@ class DirectoryDriver:
         before = _stamps(self._directory)
         names: dict[tuple[int, int], str] = {}
         with tarfile.open(
-            fileobj=cast("IO[bytes]", _Output(sink)), mode="w|", bufsize=PIECE_BYTES, format=tarfile.PAX_FORMAT
+            fileobj=cast("IO[bytes]", _Output(sink, deadline)),
+            mode="w|",
+            bufsize=PIECE_BYTES,
+            format=tarfile.PAX_FORMAT,
         ) as archive:
             for path in walk(self._directory):
-                deadline.check()
                 with contextlib.suppress(FileNotFoundError):
                     _add(archive, path, self._directory, names)
         # All at once, not file by file: SQLite moves what is in its log to the database when the last reader goes.
@@ -550,12 +552,14 @@ def _write(path: Path, source: IO[bytes], member: tarfile.TarInfo) -> None:
 
 
 class _Output:
-    """A sink as the file that tarfile writes to."""
+    """A sink as the file that tarfile writes to, until the deadline."""
 
-    def __init__(self, sink: Sink) -> None:
+    def __init__(self, sink: Sink, deadline: Deadline) -> None:
         self._sink = sink
+        self._deadline = deadline
 
     def write(self, data: bytes) -> int:
+        self._deadline.check()
         self._sink.write(data)
         return len(data)
 

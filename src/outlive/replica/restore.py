@@ -147,7 +147,7 @@ class Restorer:
         self._detour: _Detour | None = None
         """From `go_back` until `note_ready`."""
         self._all_failed = False
-        """Every snapshot here was given up in this start, so an earlier one is no way out."""
+        """Every snapshot here was given up since a service last took one, so an earlier one is no way out."""
         self._by_chance: dict[bytes, Doubt] = {}
         """Snapshots that this version migrates by chance. They get no second check, which might pass by luck."""
         self._restores: Counter[bytes] = Counter()
@@ -260,7 +260,9 @@ class Restorer:
             await self._using(snapshot, self._driver.restore, snapshot.service_size, snapshot.service())
         except RestoreFailed as error:
             self._excuse_once(snapshot, str(error))
-            self._give_up(snapshot, str(error))
+            self._pass_over(snapshot)
+            self._excuse_rollback(snapshot, str(error))
+            self._note_failure(snapshot, str(error))
             raise
         self._restored = snapshot
         self._restores[snapshot.hash] += 1
@@ -318,12 +320,17 @@ class Restorer:
         if snapshot.manifest.version != self.version:
             if doubt.lacking:  # no failure of this version, which may have mended that
                 raise PassedOver(f"{OLD_VERSION_LACKS}: {doubt.why}")
-            if any(one.manifest.version == self.version for one in self._before(snapshot)):
-                self.rolled_back = True
-                raise PassedOver(f"{ROLLED_BACK}: {doubt.why}")
+            self._excuse_rollback(snapshot, doubt.why)
             why += "" if doubt.by_chance else f"; {MAY_BE_MENDED}"
         self._note_failure(snapshot, why)
         raise RestoreFailed(why)
+
+    def _excuse_rollback(self, snapshot: Snapshot, why: str) -> None:
+        """Raise PassedOver if a later version took the snapshot. As a failure it would have the next deploy refused."""
+        has_own = any(one.manifest.version == self.version for one in self._before(snapshot))
+        if has_own and snapshot.manifest.version != self.version:
+            self.rolled_back = True
+            raise PassedOver(f"{ROLLED_BACK}: {why}")
 
     def go_back(self, command: Index, request: str) -> bool:
         """Have the next start be an earlier one, since a command keeps getting a wrong answer; False if that is no use.

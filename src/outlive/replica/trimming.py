@@ -81,8 +81,9 @@ class Trimmer:
         if self._store is not None and not waits:
             live = self._live()
             others = [live[member] for member in self._ordering.membership.members if member in live]
-            own = [snapshot.slot for snapshot in self._store.held if snapshot.slot <= self._point()]
-            proven = {snapshot.slot for snapshot in self._store.held if self._store.is_proven(snapshot.hash)}
+            held = [snapshot for snapshot in self._store.held if snapshot.path.exists()]  # somebody may remove them
+            own = [snapshot.slot for snapshot in held if snapshot.slot <= self._point()]
+            proven = {snapshot.slot for snapshot in held if self._store.is_proven(snapshot.hash)}
             point = trim_point(own, others, proven)
             if point > self._ordering.base.slot:
                 self._ordering.trim(base := self._ordering.base_at(point))
