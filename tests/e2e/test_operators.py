@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import json
 import shutil
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -12,6 +13,7 @@ from pathlib import Path
 import pytest
 from tests.e2e.harness import Client, Cluster, Clusters, eventually
 
+from outlive.addresses import split_address
 from outlive.storage.identity import claimed_epoch
 
 pytestmark = pytest.mark.slow
@@ -128,6 +130,15 @@ def test_stop_warns_if_the_last_snapshot_fails(clusters: Clusters, options: tupl
     post(cluster, "one")
     said = cluster.stop_by_command()
     assert (b"no last snapshot was taken" in said) == warns, said
+
+
+def test_a_client_that_stalls_spoils_neither_a_stop_nor_the_deploy_after_it(clusters: Clusters) -> None:
+    cluster = clusters.start((*ITEMS, "old"), *DIRECTORY)
+    with socket.create_connection(split_address(cluster.urls()[1].removeprefix("http://"))) as stalled:
+        stalled.sendall(b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nx")
+        assert post(cluster, "one") == 201
+        assert cluster.stop() == 0
+    assert items(clusters.start((*ITEMS, "new", "old"), *DIRECTORY)) == ["one"]
 
 
 def test_a_deploy_that_never_came_up_needs_no_last_snapshot(clusters: Clusters) -> None:

@@ -27,7 +27,7 @@ from tests.replica.parts import (
 from outlive import limits
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applier
-from outlive.replica.broken_off import BAD_UPSTREAM
+from outlive.replica.broken_off import BAD_READ, BAD_UPSTREAM
 from outlive.replica.calls import CallFailed, Fate
 from outlive.replica.reads import (
     EVENT_STREAM,
@@ -393,7 +393,7 @@ async def test_a_service_that_fails_a_read(copy: Copy, service: TinyService, non
     service.answer = raw(b"nonsense\r\n\r\n") if nonsense else hang_up
     copy.take()
     reply = await copy.replied()
-    assert reply == Reply(BAD_UPSTREAM if nonsense else READ_LOST, 0)
+    assert reply == Reply(BAD_READ if nonsense else READ_LOST, 0)
     assert reply.outcome.status == status
 
 
@@ -430,7 +430,7 @@ async def test_a_read_whose_answer_breaks_off_is_sent_once_more(copy: Copy, serv
     assert (await copy.replied()).outcome.status == 200
     service.answer = break_off
     copy.take()
-    assert (await copy.replied(2)).outcome == BAD_UPSTREAM, "it lives, and does so again"
+    assert (await copy.replied(2)).outcome == BAD_READ, "it lives, and does so again"
     assert len(service.got) == 4
 
 

@@ -20,6 +20,11 @@ from outlive.protocols.requests import Request
 from outlive.replica.service import ChildService
 from outlive.transport import Transport
 
+CLIENTS_FIRST_SECONDS = limits.LAST_CHECKPOINT_SECONDS_MAX - 2
+"""For so long a drain waits for clients. Then it takes the last checkpoint, whoever is still there."""
+CLIENTS_CUT_SECONDS = limits.LAST_CHECKPOINT_SECONDS_MAX + 0.5
+"""Then the last connections are cut, well before the sidecar would be killed."""
+
 
 class ByRequests:
     """See `Way`. `turned` is called when readiness may have changed, `observe` is given commit latencies."""
@@ -77,11 +82,18 @@ class ByRequests:
         self._copy.desk.give_up()
 
     async def drain(self) -> None:
-        """Answer the calls under way, and take a last checkpoint."""
+        """Answer the calls under way, and take a last checkpoint. A client that stalls costs neither."""
         late = asyncio.get_running_loop().time() + limits.LAST_CHECKPOINT_SECONDS_MAX
         self._ordering.hand_over()
-        await self._front.drain(limits.DRAIN_SECONDS_MAX)
-        self._copy.desk.close()
+        async with asyncio.TaskGroup() as tasks:
+            clients = tasks.create_task(self._front.drain(CLIENTS_CUT_SECONDS))
+            await asyncio.wait([clients], timeout=CLIENTS_FIRST_SECONDS)
+            self._copy.desk.close()
+            await self._rest_until(late)
+            await asyncio.wait([clients], timeout=late - asyncio.get_running_loop().time())
+            self._copy.desk.give_up()  # a 504 with the request id tells more than a connection that is cut
+
+    async def _rest_until(self, late: float) -> None:
         try:
             async with asyncio.timeout_at(late):
                 await self._copy.rest()

@@ -53,7 +53,10 @@ from outlive.strict_toml import Sourced
 
 RUN_START_SECONDS_MAX = 330.0
 """How long `stop` waits for a run that is starting: a little more than its cross-check may take."""
-HALTED_AT_STOP = "writes are refused, so no last snapshot is taken - before a deploy, run again and drop the letter"
+HALTED_AT_STOP = (
+    "writes are refused, so no last snapshot is taken - run mended code with --keep-log, then drop the letter;"
+    " before any other deploy, run this version again and drop it"
+)
 MIGRATED_AT_STOP = "no snapshot holds what this version may have migrated - before a deploy, run it and write once"
 NO_LAST_SNAPSHOT = "no last snapshot was taken at %s; a deploy needs it, a restart does not - `outlive logs` says why"
 

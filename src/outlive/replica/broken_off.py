@@ -28,7 +28,8 @@ BAD_UPSTREAM = problem(
     "The service gave no valid HTTP answer",
     f"{_WHY}; a write may have had its effect",
 )
-"""The outcome where no success had begun, and of any call that is not ordered."""
+"""The outcome where no success had begun, and of any call that is not ordered and may be a write."""
+BAD_READ = problem(502, "bad_upstream", "The service gave no valid HTTP answer", _WHY)
 
 _FIELD = b"Outlive-Service-Status: "
 """No service can send it: the parser drops all fields of ours."""

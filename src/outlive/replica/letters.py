@@ -127,8 +127,8 @@ def _way_out(halt: Letter) -> str:
     causes = f"the likely cause is {likely}; {OR_A_READ}; " if halt.head else ""  # why tells it
     cure = "mend it" if _STATUS_OR_BODY.search(halt.differing) else "mend it or ignore the field"
     return (
-        f"{causes}if a new version began this, go back to the old one, else {cure}; writes are refused until you then"
-        f" run `outlive deadletter drop {halt.index}`"
+        f"{causes}if a new version began this, go back to the old one, else {cure} (changed code needs --keep-log);"
+        f" writes are refused until you then run `outlive deadletter drop {halt.index}`"
     )
 
 

@@ -31,7 +31,7 @@ from outlive.protocols.canonical import delivery_bytes, read_bytes
 from outlive.protocols.fields import SAFE_METHODS
 from outlive.protocols.problems import problem
 from outlive.replica.apply import Applier
-from outlive.replica.broken_off import BAD_UPSTREAM
+from outlive.replica.broken_off import BAD_READ, BAD_UPSTREAM
 from outlive.replica.calls import Answer, CallFailed, Fate
 from outlive.replica.letters import request_line
 from outlive.replica.upstream import Upstream
@@ -328,7 +328,7 @@ def _reply(read: Read, answer: Answer) -> Reply:
     if not isinstance(answer, CallFailed):
         return Reply(answer, read.index)
     if answer.fate in (Fate.BROKEN, Fate.MALFORMED):
-        return _refusal(BAD_UPSTREAM)
+        return _refusal(BAD_READ if read.harmless else BAD_UPSTREAM)
     if answer.fate is Fate.ENDLESS:
         return _refusal(EVENT_STREAM)
     if answer.fate is Fate.NOT_SENT:
