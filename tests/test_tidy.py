@@ -28,6 +28,7 @@ CONTRACT_BASES = {"NamedTuple", "Protocol"}
 
 TESTED_ELSEWHERE = {
     "__main__.py": "one call, made by every test that starts `python -m outlive`",
+    "storage/snapshot_file.py": "only a store makes one: tests/storage/test_snapshots.py",
     "types.py": "nouns without behaviour: every test speaks them",
     "consensus/core.py": "a contract and its nouns",
     "consensus/paxos/messages.py": "shapes; their encoding is tested in tests/test_wire.py",

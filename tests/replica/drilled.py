@@ -20,7 +20,8 @@ from outlive.replica.options import CopyOptions
 from outlive.replica.samples import Samples
 from outlive.replica.stand_in import ALONE, StandIn
 from outlive.replica.starter import StateMode
-from outlive.storage.snapshots import Snapshot, SnapshotStore
+from outlive.storage.snapshot_file import Snapshot
+from outlive.storage.snapshots import SnapshotStore
 
 START, END = 3, 70
 """Slots of one command each; more than are handed out at a time."""

@@ -27,7 +27,7 @@ from outlive.replica.drivers import Sink
 from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.retrials import Retrial
 from outlive.replica.sessions import SessionTable
-from outlive.storage.snapshots import Snapshot
+from outlive.storage.snapshot_file import Snapshot
 from outlive.types import Batch, Membership, ReplicaId, founding
 
 FAR = 1 << 60

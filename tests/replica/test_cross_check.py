@@ -27,7 +27,8 @@ from outlive.replica.samples import Samples
 from outlive.replica.sessions import SessionTable
 from outlive.replica.stand_in import ALONE, StandIn
 from outlive.storage.manifest import Sample
-from outlive.storage.snapshots import Snapshot, SnapshotStore
+from outlive.storage.snapshot_file import Snapshot
+from outlive.storage.snapshots import SnapshotStore
 from outlive.types import Outcome
 
 

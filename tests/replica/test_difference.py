@@ -34,7 +34,8 @@ from outlive.replica.difference import (
 from outlive.replica.drill_verdict import not_taken_back, what_happens
 from outlive.replica.drivers import DirectoryDriver
 from outlive.replica.place import Place
-from outlive.storage.snapshots import Snapshot, SnapshotStore
+from outlive.storage.snapshot_file import Snapshot
+from outlive.storage.snapshots import SnapshotStore
 
 
 class Pieces:

@@ -25,7 +25,8 @@ from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.transfer import Transfer
 from outlive.replica.transfer_messages import Offer
 from outlive.replica.trimming import Trimmer
-from outlive.storage.snapshots import Partial, Snapshot, SnapshotStore
+from outlive.storage.snapshot_file import Partial, Snapshot
+from outlive.storage.snapshots import SnapshotStore
 from outlive.types import Batch, ReplicaId, founding
 
 DISTANCE = 30

@@ -12,7 +12,8 @@ from tests.storage.made import CLUSTER, facts
 from outlive import limits
 from outlive.replica.transfer import Transfer
 from outlive.storage.manifest import Manifest
-from outlive.storage.snapshots import Snapshot, SnapshotStore
+from outlive.storage.snapshot_file import Snapshot
+from outlive.storage.snapshots import SnapshotStore
 from outlive.types import ReplicaId, Slot
 
 

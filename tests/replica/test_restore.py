@@ -26,7 +26,8 @@ from outlive.replica.recovery import Recovery
 from outlive.replica.restore import TWO_VERSIONS_BACK, Doubt, RestoreFailed, Restorer
 from outlive.replica.service import ChildService
 from outlive.replica.upstream import Upstream
-from outlive.storage.snapshots import Snapshot, SnapshotStore
+from outlive.storage.snapshot_file import Snapshot
+from outlive.storage.snapshots import SnapshotStore
 from outlive.types import Batch, ReplicaId, Slot
 
 

@@ -16,7 +16,8 @@ from outlive.replica.letters import letter
 from outlive.replica.peers import CODEC, Answers
 from outlive.replica.restore import Doubt
 from outlive.replica.sessions import SessionTable
-from outlive.storage.snapshots import Snapshot, SnapshotStore
+from outlive.storage.snapshot_file import Snapshot
+from outlive.storage.snapshots import SnapshotStore
 from outlive.types import ReplicaId
 
 

@@ -11,7 +11,8 @@ from tests.storage.made import CLUSTER, made
 from outlive.replica.drivers import DirectoryDriver
 from outlive.replica.restore import Doubt, PassedOver, RestoreFailed, Restorer
 from outlive.replica.stand_in import _nobody
-from outlive.storage.snapshots import Snapshot, SnapshotStore
+from outlive.storage.snapshot_file import Snapshot
+from outlive.storage.snapshots import SnapshotStore
 
 
 async def test_a_migration_by_chance_gets_no_second_try(tmp_path: Path) -> None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from outlive.storage.manifest import Facts, Manifest
-from outlive.storage.snapshots import Snapshot, SnapshotStore
+from outlive.storage.snapshot_file import Snapshot
+from outlive.storage.snapshots import SnapshotStore
 from outlive.types import Ballot, Base, Index, Membership, ReplicaId, Slot, founding
 
 CLUSTER = "test"

@@ -17,7 +17,8 @@ from tests.storage.made import CLUSTER, facts, made
 from outlive import limits
 from outlive.errors import IdentityRefused, Misbehaviour, StorageBroken
 from outlive.storage.manifest import chunk_hash
-from outlive.storage.snapshots import DAMAGED, NEW, PARTIAL, WHOLE, SnapshotStore
+from outlive.storage.snapshot_file import DAMAGED, NEW, PARTIAL, WHOLE
+from outlive.storage.snapshots import SnapshotStore
 
 STATE = random.Random(1).randbytes(200_000)
 SLICES = [random.Random(number).randbytes(30_000) for number in range(5)]

@@ -26,7 +26,8 @@ from outlive.replica.checkpoints import Draft
 from outlive.replica.drivers import PiecesReader
 from outlive.replica.transfer import Transfer
 from outlive.storage.manifest import Chunk, Facts, Manifest
-from outlive.storage.snapshots import Snapshot, SnapshotStore, SnapshotWriter
+from outlive.storage.snapshot_file import Snapshot
+from outlive.storage.snapshots import SnapshotStore, SnapshotWriter
 from outlive.types import Index
 
 log = structlog.get_logger(room="files")

@@ -47,7 +47,8 @@ from outlive.replica.samples import Samples
 from outlive.replica.service import ChildService
 from outlive.replica.wiring import Copy, Saving
 from outlive.storage import Identity, LogStore
-from outlive.storage.snapshots import WHOLE, SnapshotStore, retire
+from outlive.storage.snapshot_file import WHOLE
+from outlive.storage.snapshots import SnapshotStore, retire
 from outlive.transport import MeshOptions, StoreFacts, Transport
 from outlive.transport.tls import Credentials, TlsFiles
 from outlive.types import Membership, ReplicaId, founding

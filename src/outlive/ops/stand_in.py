@@ -43,7 +43,8 @@ from outlive.replica.drill_verdict import DrillReport, carry_out, not_taken_back
 from outlive.replica.processes import kill_leftovers
 from outlive.replica.read_back import GIVEN_BACK, check_migration
 from outlive.replica.stand_in import StandIn
-from outlive.storage.snapshots import Snapshot, SnapshotStore
+from outlive.storage.snapshot_file import Snapshot
+from outlive.storage.snapshots import SnapshotStore
 from outlive.types import Slot
 
 CHECKED_COMMANDS = 1000

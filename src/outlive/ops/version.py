@@ -47,7 +47,8 @@ from outlive.replica.wrong_mark import HALF_BUILT, mark_stopped
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME, claimed_mode
 from outlive.storage.lmdb import LmdbStore
-from outlive.storage.snapshots import DIRECTORY_NAME, NEW, Snapshot, SnapshotStore, retire
+from outlive.storage.snapshot_file import NEW, Snapshot
+from outlive.storage.snapshots import DIRECTORY_NAME, SnapshotStore, retire
 from outlive.storage.verify import verify_once
 from outlive.types import Base, Batch, Index, Slot
 from outlive.wire import decode_batch

@@ -30,7 +30,8 @@ from outlive.replica.drivers import StateDriver
 from outlive.replica.notes import FOR_EVER
 from outlive.replica.samples import Samples
 from outlive.storage.manifest import Chunk, Facts, Manifest
-from outlive.storage.snapshots import Snapshot, SnapshotStore, SnapshotWriter
+from outlive.storage.snapshot_file import Snapshot
+from outlive.storage.snapshots import SnapshotStore, SnapshotWriter
 from outlive.tasks import start_watched
 from outlive.types import Index, Membership, ReplicaId
 

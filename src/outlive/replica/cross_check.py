@@ -37,7 +37,7 @@ from outlive.replica.drill_verdict import DrillReport, failed_commands, like_liv
 from outlive.replica.misread import STORED_OTHERWISE
 from outlive.replica.samples import UNANSWERED, place_of
 from outlive.replica.stand_in import NotRestored, Replay, StandIn, Unanswered, commands_of
-from outlive.storage.snapshots import Snapshot
+from outlive.storage.snapshot_file import Snapshot
 from outlive.types import Command, Index, Outcome
 
 KINDS_MAX = 32

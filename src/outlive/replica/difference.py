@@ -33,7 +33,7 @@ from outlive import limits
 from outlive.durable import attributes, real_path, walk
 from outlive.errors import encodable
 from outlive.replica.drivers import DirectoryDriver
-from outlive.storage.snapshots import Snapshot
+from outlive.storage.snapshot_file import Snapshot
 
 WHOLE = "the state"
 ORDER = "the order of its items"

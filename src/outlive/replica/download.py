@@ -35,7 +35,8 @@ from outlive.replica.transfer_messages import (
     Offer,
 )
 from outlive.storage.manifest import Manifest, chunk_hash, unseal
-from outlive.storage.snapshots import Partial, SnapshotStore
+from outlive.storage.snapshot_file import Partial
+from outlive.storage.snapshots import SnapshotStore
 from outlive.types import ReplicaId
 
 log = structlog.get_logger(room="replica")

@@ -38,7 +38,8 @@ from outlive.ordering import Delivered, Ordering
 from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.drivers import SLOW_RESTORE_HINT
 from outlive.replica.transfer import Transfer
-from outlive.storage.snapshots import ALL_PROVEN, DAMAGED, WHOLE, Snapshot, SnapshotStore
+from outlive.storage.snapshot_file import DAMAGED, WHOLE, Snapshot
+from outlive.storage.snapshots import ALL_PROVEN, SnapshotStore
 from outlive.types import Index, ReplicaId, Slot
 
 log = structlog.get_logger(room="replica")

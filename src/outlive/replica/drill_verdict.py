@@ -43,7 +43,7 @@ from outlive.replica.omissions import ONE_BY_ONE_MAX, choose
 from outlive.replica.samples import ANSWER, NO_ANSWER
 from outlive.replica.sessions import SessionTable
 from outlive.replica.stand_in import Replay, StandIn, commands_of
-from outlive.storage.snapshots import Snapshot
+from outlive.storage.snapshot_file import Snapshot
 from outlive.types import Index, Outcome
 
 INCOMPLETE = (

@@ -32,7 +32,8 @@ from outlive.replica.misread import KeptMisread, Misread
 from outlive.replica.restore import Doubt
 from outlive.replica.samples import ANSWER, NO_ANSWER, Samples
 from outlive.replica.stand_in import StandIn, take_state
-from outlive.storage.snapshots import Snapshot, SnapshotStore
+from outlive.storage.snapshot_file import Snapshot
+from outlive.storage.snapshots import SnapshotStore
 
 GIVEN_BACK = "given-back"
 """A directory beside the snapshot, with what the service gave out."""

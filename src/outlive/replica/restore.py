@@ -37,7 +37,8 @@ from outlive.ordering import Ordering
 from outlive.replica.drivers import StateDriver
 from outlive.replica.excuses import Excuses
 from outlive.replica.sessions import SessionTable
-from outlive.storage.snapshots import ALL_PROVEN, Snapshot, SnapshotStore
+from outlive.storage.snapshot_file import Snapshot
+from outlive.storage.snapshots import ALL_PROVEN, SnapshotStore
 from outlive.types import Index, Slot
 
 log = structlog.get_logger(room="replica")

@@ -26,7 +26,7 @@ from outlive.replica.drivers import FinalResponse
 from outlive.replica.fatal_reads import FatalReads
 from outlive.replica.letters import MISSING_STATE
 from outlive.storage.manifest import HASH_BYTES, Sample, chunk_hash
-from outlive.storage.snapshots import Snapshot
+from outlive.storage.snapshot_file import Snapshot
 from outlive.types import Call, Index
 
 ANSWER, KEY_ORDER, NO_ANSWER = "its answer", "the order of its keys", "which gets no answer"

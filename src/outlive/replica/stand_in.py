@@ -45,7 +45,8 @@ from outlive.replica.service import Service
 from outlive.replica.starter import Starter
 from outlive.replica.upstream import Upstream
 from outlive.storage.manifest import Facts
-from outlive.storage.snapshots import Snapshot, SnapshotStore
+from outlive.storage.snapshot_file import Snapshot
+from outlive.storage.snapshots import SnapshotStore
 from outlive.types import NO_BASE, Base, Batch, Command, Index, Membership, Outcome, ReplicaId, Slot
 from outlive.wire import decode_batch
 

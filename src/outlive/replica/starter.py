@@ -34,7 +34,7 @@ from outlive.replica.restore import PassedOver, RestoreFailed, Restorer
 from outlive.replica.service import Service
 from outlive.replica.upstream import Upstream
 from outlive.replica.wrong_mark import FROM_THE_START, HALF_BUILT
-from outlive.storage.snapshots import Snapshot
+from outlive.storage.snapshot_file import Snapshot
 from outlive.types import Index, Outcome, Slot
 
 log = structlog.get_logger(room="replica")

@@ -49,7 +49,8 @@ from outlive.replica.transfer_messages import (
     Missing,
     Offer,
 )
-from outlive.storage.snapshots import ALL_PROVEN, Partial, Snapshot, SnapshotStore
+from outlive.storage.snapshot_file import Partial, Snapshot
+from outlive.storage.snapshots import ALL_PROVEN, SnapshotStore
 from outlive.types import Index, ReplicaId, Slot
 
 log = structlog.get_logger(room="replica")

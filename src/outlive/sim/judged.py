@@ -26,7 +26,8 @@ from outlive.sim.clock import Transcript
 from outlive.sim.invariants import Invariants
 from outlive.sim.swarm import Faults
 from outlive.sim.violation import require
-from outlive.storage.snapshots import Partial, Snapshot, SnapshotStore, SnapshotWriter
+from outlive.storage.snapshot_file import Partial, Snapshot
+from outlive.storage.snapshots import SnapshotStore, SnapshotWriter
 from outlive.types import Index, ReplicaId, Slot, Vote
 from outlive.wire import MessageCodec
 

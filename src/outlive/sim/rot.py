@@ -20,7 +20,7 @@ from outlive.sim.disk import Image
 from outlive.sim.invariants import Invariants
 from outlive.sim.machine import Machine
 from outlive.sim.swarm import Fault, Faults
-from outlive.storage.snapshots import WHOLE
+from outlive.storage.snapshot_file import WHOLE
 from outlive.types import ReplicaId, Slot
 
 DOWN_TICKS_MAX = 60
