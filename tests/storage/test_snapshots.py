@@ -188,6 +188,49 @@ def test_a_snapshot_that_we_may_not_read_is_not_damaged(
     assert store.newest_sound() is only
 
 
+def failing_disk(*_: object) -> None:
+    raise OSError(errno.EIO, "Input/output error")
+
+
+def test_no_snapshot_is_lost_by_a_read_error_that_passes(
+    store: SnapshotStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each was put aside in place of the one before. With the log cut, that lost answered writes."""
+    older, newer = made(store, 1, STATE[:6000]), made(store, 2, STATE[:7000])
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "open", failing_disk)
+        assert (store.newest_sound(), store.held, store.read_again()) == (None, (), False)
+        with pytest.raises(StorageBroken, match="can't be read: Input/output error"):
+            SnapshotStore(tmp_path, CLUSTER)
+    assert store.has_failed(newer)
+    assert store.read_again()
+    assert store.held == (newer, older)
+    assert len(SnapshotStore(tmp_path, CLUSTER).held) == 2
+
+
+def test_one_that_was_not_read_escapes_neither_a_ban_nor_pruning(
+    store: SnapshotStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store.log_start = lambda: 1
+    at_start, _, banned = (made(store, slot, STATE[:6000]) for slot in (1, 2, 3))
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "open", failing_disk)
+        assert store.newest_sound() is None
+    store.ban(banned.index, banned.index)
+    newest = made(store, 4)
+    assert store.read_again()
+    assert store.held == (newest, at_start)
+    assert files(tmp_path, WHOLE) == [at_start.path, newest.path]
+
+
+def test_those_that_are_put_aside_together_all_stay(store: SnapshotStore, tmp_path: Path) -> None:
+    """It may be the memory or a cable that is damaged, and they may be all that is left of the state."""
+    for snapshot in [made(store, slot, STATE[:6000]) for slot in (1, 2)]:
+        flip(snapshot.path, 5)
+    assert store.newest_sound() is None
+    assert len(files(tmp_path, DAMAGED)) == 2
+
+
 def test_damage_while_running_is_met_at_the_chunk_it_is_in(store: SnapshotStore, tmp_path: Path) -> None:
     snapshot = made(store, 1, STATE)
     first, second, *_ = snapshot.manifest.service

@@ -38,7 +38,7 @@ from outlive.ordering import Delivered, Ordering
 from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.drivers import SLOW_RESTORE_HINT
 from outlive.replica.transfer import Transfer
-from outlive.storage.snapshot_file import DAMAGED, WHOLE, Snapshot
+from outlive.storage.snapshot_file import WHOLE, Snapshot
 from outlive.storage.snapshots import ALL_PROVEN, SnapshotStore
 from outlive.types import Index, ReplicaId, Slot
 
@@ -296,7 +296,7 @@ class Drill:
 
     def _are_sound(self, *snapshots: Snapshot) -> bool:
         """A borrowed one was verified as it came. A peer's fetch may have had one put aside meanwhile."""
-        if any(one.path.with_suffix(DAMAGED).exists() for one in snapshots):
+        if any(map(self._store.has_failed, snapshots)):
             return False
         return all(self._store.is_sound(one) for one in snapshots if one in self._store.held)
 

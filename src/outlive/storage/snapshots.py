@@ -16,6 +16,7 @@ Rules:
 - The newest two are kept, and for a while those that a peer is fetching. So is the one where the log starts, the
   newest that is proven, and the one that a drill is trying.
 - One that the service did not take back is used again only when there is nothing else.
+- An I/O error is no proof of damage. That snapshot keeps its name, and is read again when there is nothing else.
 
 Everything here blocks on the disk and may be called from any thread; a reader keeps no file open between two calls.
 
@@ -57,7 +58,7 @@ ALL_PROVEN: Slot = limits.COUNTER_MAX
 """What counts as proven where there are no drills."""
 DIRECTORY_NAME = "snapshots"
 _NO_DAMAGE = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EPERM)
-"""A snapshot that can't be read for one of these may be sound, and the only one from which the log leads on."""
+"""With one of these it is this process that lacks something, so no other snapshot would do better."""
 _PROOFS_KEPT = 8
 """A proven snapshot may take so long to fetch that later ones are proven meanwhile."""
 
@@ -146,6 +147,10 @@ class SnapshotStore:
         self._lock = threading.Lock()
         self._held: tuple[Snapshot, ...] = ()
         """Newest first; replaced as a whole, so that it may be read without the lock."""
+        self._unread: tuple[Snapshot, ...] = ()
+        """Those that are not held since the disk failed to read them. That may pass."""
+        self._aside_is_stale = False
+        """A snapshot has come since the last one was put aside. Until then the files put aside may be all there is."""
         self.proven_slot = ALL_PROVEN
         """The slot of the last *proven* snapshot: a drill has started from it, and has come to a peer's state.
 
@@ -249,8 +254,26 @@ class SnapshotStore:
         """Set a snapshot aside that can't be read, unless it is we who lack something."""
         if isinstance(error, OSError) and error.errno in _NO_DAMAGE:
             log.warning("snapshot can't be read now", name=snapshot.path.name, why=error.strerror)
+        elif isinstance(error, OSError) and not isinstance(error, FileNotFoundError):
+            log.error("snapshot can't be read", file=str(snapshot.path), why=error.strerror, hint="check the disk")
+            with self._lock:
+                self._held = tuple(other for other in self._held if other is not snapshot)
+                self._unread = (snapshot, *(other for other in self._unread if other is not snapshot))
         else:
             self.quarantine(snapshot, str(error))
+
+    def read_again(self) -> bool:
+        """Hold those again that the disk failed to read, if it reads them now. Say whether it does any."""
+        sound = [one for one in self._unread if _reads_well(one)]
+        with self._lock:
+            sound = [one for one in sound if one in self._unread]  # a ban may have come meanwhile
+            self._unread = tuple(one for one in self._unread if one not in sound)
+            self._held = tuple(sorted((*self._held, *sound), key=lambda one: one.slot, reverse=True))
+        return bool(sound)
+
+    def has_failed(self, snapshot: Snapshot) -> bool:
+        """Say whether a snapshot was put aside, or the disk failed to read it."""
+        return snapshot in self._unread or snapshot.path.with_suffix(DAMAGED).exists()
 
     def pin(self, hash_: bytes) -> None:
         """Keep the snapshot with that manifest hash, if it is here, for SNAPSHOT_PIN_SECONDS from now."""
@@ -342,6 +365,8 @@ class SnapshotStore:
         with self._lock:
             others = (other for other in self._held if other.hash != snapshot.hash)
             self._held = tuple(sorted((snapshot, *others), key=lambda one: one.slot, reverse=True))
+            self._unread = tuple(other for other in self._unread if other.hash != snapshot.hash)
+            self._aside_is_stale = True
             self._prune()
 
     def release(self) -> bool:
@@ -356,12 +381,15 @@ class SnapshotStore:
         return not self._held
 
     def quarantine(self, snapshot: Snapshot, why: str) -> None:
-        """Never use this one again; the file stays for whoever wants to look, until the next one is put aside."""
+        """Never use this one again. The file stays until a new snapshot has come, and then another is put aside."""
         aside = self._directory / snapshot.name(DAMAGED)
         log.error("snapshot put aside", file=str(aside), why=why)
         with self._lock:
             self._held = tuple(other for other in self._held if other is not snapshot)
-        for older in {*self._directory.glob(f"*{DAMAGED}")} - {aside}:
+            self._unread = tuple(other for other in self._unread if other is not snapshot)
+            stale = {*self._directory.glob(f"*{DAMAGED}")} if self._aside_is_stale else set()
+            self._aside_is_stale = False
+        for older in stale - {aside}:
             older.unlink(missing_ok=True)
         with contextlib.suppress(FileNotFoundError):  # it was taken away, or another thread has put it aside
             snapshot.path.rename(aside)
@@ -370,7 +398,7 @@ class SnapshotStore:
         """Never use the snapshots from `first` to `last` again: what they hold was undone, or differs among copies."""
         self.bans += 1
         self._banned |= {(first, last)}
-        for snapshot in self._held:
+        for snapshot in (*self._held, *self._unread):
             if first <= snapshot.index <= last:
                 self.quarantine(snapshot, "it is from a time when copies may have differed, or that was undone")
 
@@ -403,7 +431,11 @@ class SnapshotStore:
             if one.hash in needless:
                 one.path.unlink(missing_ok=True)
         self._held = tuple(one for one in self._held if one.hash not in needless)
-        self.doubted &= {one.hash for one in self._held}
+        for one in self._unread:
+            if one.slot != start:  # the log leads on from there, so that one may yet be needed
+                one.path.unlink(missing_ok=True)
+        self._unread = tuple(one for one in self._unread if one.slot == start)
+        self.doubted &= {one.hash for one in (*self._held, *self._unread)}
 
     # --- what is found at start --------------------------------------------------------------------------------------
 
@@ -411,10 +443,11 @@ class SnapshotStore:
         for path in self._directory.glob(f"*{WHOLE}"):
             try:
                 snapshot = Snapshot(path, sealed_in(path))
-            except (StorageBroken, OSError) as error:
-                if isinstance(error, OSError) and error.errno in _NO_DAMAGE:
-                    what = f"a snapshot can't be read: {error.strerror} - {path}"
-                    raise StorageBroken(what, "check its owner and rights, then start again") from error
+            except OSError as error:  # it may be sound, and the only one from which the log leads on
+                what = f"a snapshot can't be read: {error.strerror} - {path}"
+                hint = "check its owner, its rights and the disk, then start again; if it is lost for good, remove it"
+                raise StorageBroken(what, hint) from error
+            except StorageBroken as error:
                 log.error("snapshot not usable", name=path.name, why=str(error))
                 path.rename(path.with_suffix(DAMAGED))
                 continue
@@ -430,6 +463,14 @@ class SnapshotStore:
             except StorageBroken as error:
                 log.warning("partial snapshot dropped", name=path.name, why=error.what)
                 path.unlink()
+
+
+def _reads_well(snapshot: Snapshot) -> bool:
+    try:
+        snapshot.verify()
+    except (StorageBroken, OSError):
+        return False
+    return True
 
 
 def retire(files: Sequence[Path]) -> None:
