@@ -185,7 +185,15 @@ def test_a_snapshot_that_we_may_not_read_is_not_damaged(
         assert store.newest_sound() is None
         with pytest.raises(StorageBroken, match=f"can't be read: Permission denied - {only.path}"):
             SnapshotStore(tmp_path, CLUSTER)
+    assert store.held == (), "or it would cut short each replay from an earlier start"
+    assert store.read_again()
     assert store.newest_sound() is only
+
+
+def test_damage_at_the_very_end_is_found_by_a_store_that_holds_it(store: SnapshotStore) -> None:
+    """A stand-in reads the manifest anew, and its failure would be held against the service."""
+    flip(made(store, 1, STATE[:6000]).path, -1)
+    assert store.newest_sound() is None
 
 
 def failing_disk(*_: object) -> None:
@@ -216,11 +224,13 @@ def test_one_that_was_not_read_escapes_neither_a_ban_nor_pruning(
     with monkeypatch.context() as patch:
         patch.setattr(Path, "open", failing_disk)
         assert store.newest_sound() is None
+    made(store, 0)
+    assert len(files(tmp_path, WHOLE)) == 4, "an older one stands for none of them"
     store.ban(banned.index, banned.index)
     newest = made(store, 4)
     assert store.read_again()
-    assert store.held == (newest, at_start)
-    assert files(tmp_path, WHOLE) == [at_start.path, newest.path]
+    assert store.held[:2] == (newest, at_start)
+    assert files(tmp_path, WHOLE)[1:] == [at_start.path, newest.path]
 
 
 def test_those_that_are_put_aside_together_all_stay(store: SnapshotStore, tmp_path: Path) -> None:

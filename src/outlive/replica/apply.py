@@ -115,9 +115,10 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
 class Applier:
     """Takes entries from the ordering and applies them to the service.
 
-    `on_applied` is told of every command, `on_call_failed` of a call without a proper answer, `on_progress` of every
-    new point, `on_quiet` that the service is to be left alone until `resume(stretch)`; `due` says whether it is to be
-    between two marks. `founders` are the members before any change.
+    `on_applied` is told of every command, `on_call_failed` of a call without a proper answer (`Reads` tells it, too,
+    of a read that a `contract` service leaves open), `on_progress` of every new point, `on_quiet` that the service is
+    to be left alone until `resume(stretch)`; `due` says whether it is to be between two marks. `founders` are the
+    members before any change.
     """
 
     def __init__(

@@ -217,7 +217,7 @@ def request_id_of(key: bytes) -> bytes:
 class AnswerDesk:
     """One copy's answer desk. `readiness` says whether the service is up and caught up.
 
-    `observe` is given the seconds from each submission to its answer.
+    `observe` is given the seconds from each command that it takes to its answer, be that a 504.
     """
 
     def __init__(
@@ -506,7 +506,6 @@ class AnswerDesk:
             reply = waiter.reply
             if reply is not None and self._waits(waiter):
                 self._forget(reply.request_id, waiter)
-                self._observe(self._loop.time() - waiter.born_at)
                 waiter.done(reply)
 
     def _waits(self, waiter: Waiter) -> bool:
@@ -514,6 +513,7 @@ class AnswerDesk:
         return waiter.reply is not None and self._waiters.get(waiter.reply.request_id) is waiter
 
     def _forget(self, request_id: bytes, waiter: Waiter) -> None:
+        self._observe(self._loop.time() - waiter.born_at)
         del self._waiters[request_id]
         self._outbox.pop(request_id, None)
         self._waiting_bytes -= waiter.size

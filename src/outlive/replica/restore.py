@@ -194,7 +194,7 @@ class Restorer:
             snapshot = await asyncio.to_thread(self._store.newest_sound)
             if _slot_of(snapshot) >= self._first_slot:
                 break
-            if any(one.slot >= self._first_slot for one in self._store.held):  # we lack descriptors, memory or rights
+            if any(one.slot >= self._first_slot for one in self._store.held):  # we lack descriptors or memory
                 await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
             elif not self.reconsider():
                 log.warning("no snapshot here for the beginning of the log", slot=self._first_slot)

@@ -78,7 +78,7 @@ class Snapshot(_Stored):
 
     def verify(self) -> None:
         """Read all of it."""
-        for _ in self._read(self.manifest.chunks, 0):
+        for _ in self._read((*self.manifest.chunks, Chunk(len(self.tail), chunk_hash(self.tail))), 0):
             continue
 
     def chunk(self, hash_: bytes) -> bytes | None:

@@ -16,7 +16,6 @@ Rules:
 - The newest two are kept, and for a while those that a peer is fetching. So is the one where the log starts, the
   newest that is proven, and the one that a drill is trying.
 - One that the service did not take back is used again only when there is nothing else.
-- An I/O error is no proof of damage. That snapshot keeps its name, and is read again when there is nothing else.
 
 Everything here blocks on the disk and may be called from any thread; a reader keeps no file open between two calls.
 
@@ -27,6 +26,8 @@ What is known of a snapshot:
     trusted   it is the newest proven one, or else the      slot      the one where     fetched first by a peer
               only one where the log starts                           the log starts    that is behind
     doubted   a start from it went wrong (see `restore`)    hash      forgotten         used only as a last resort
+    unread    an I/O error or a lack of rights struck it    file      the start is      read again when there
+                                                                      refused           is nothing else
     banned    what it holds was undone, or differs          index     it is gone        neither used nor fetched
 
 Without drills all count as proven: `proven_slot` is ALL_PROVEN then.
@@ -57,8 +58,9 @@ log = structlog.get_logger(room="storage")
 ALL_PROVEN: Slot = limits.COUNTER_MAX
 """What counts as proven where there are no drills."""
 DIRECTORY_NAME = "snapshots"
-_NO_DAMAGE = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EPERM)
+_NO_DAMAGE = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 """With one of these it is this process that lacks something, so no other snapshot would do better."""
+_UNREAD_HINT = "check its owner, its rights and the disk"
 _PROOFS_KEPT = 8
 """A proven snapshot may take so long to fetch that later ones are proven meanwhile."""
 
@@ -255,7 +257,7 @@ class SnapshotStore:
         if isinstance(error, OSError) and error.errno in _NO_DAMAGE:
             log.warning("snapshot can't be read now", name=snapshot.path.name, why=error.strerror)
         elif isinstance(error, OSError) and not isinstance(error, FileNotFoundError):
-            log.error("snapshot can't be read", file=str(snapshot.path), why=error.strerror, hint="check the disk")
+            log.error("snapshot can't be read", file=str(snapshot.path), why=error.strerror, hint=_UNREAD_HINT)
             with self._lock:
                 self._held = tuple(other for other in self._held if other is not snapshot)
                 self._unread = (snapshot, *(other for other in self._unread if other is not snapshot))
@@ -431,10 +433,10 @@ class SnapshotStore:
             if one.hash in needless:
                 one.path.unlink(missing_ok=True)
         self._held = tuple(one for one in self._held if one.hash not in needless)
-        for one in self._unread:
-            if one.slot != start:  # the log leads on from there, so that one may yet be needed
-                one.path.unlink(missing_ok=True)
-        self._unread = tuple(one for one in self._unread if one.slot == start)
+        overtaken = [one for one in self._unread if start != one.slot < self._held[0].slot]
+        for one in overtaken:
+            one.path.unlink(missing_ok=True)
+        self._unread = tuple(one for one in self._unread if one not in overtaken)
         self.doubted &= {one.hash for one in (*self._held, *self._unread)}
 
     # --- what is found at start --------------------------------------------------------------------------------------
@@ -445,8 +447,7 @@ class SnapshotStore:
                 snapshot = Snapshot(path, sealed_in(path))
             except OSError as error:  # it may be sound, and the only one from which the log leads on
                 what = f"a snapshot can't be read: {error.strerror} - {path}"
-                hint = "check its owner, its rights and the disk, then start again; if it is lost for good, remove it"
-                raise StorageBroken(what, hint) from error
+                raise StorageBroken(what, f"{_UNREAD_HINT}, then start again; if it is lost, remove it") from error
             except StorageBroken as error:
                 log.error("snapshot not usable", name=path.name, why=str(error))
                 path.rename(path.with_suffix(DAMAGED))
