@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import itertools
 import shutil
 from contextlib import closing
 from pathlib import Path
@@ -25,6 +27,7 @@ from outlive.replica.memos import write_memo
 from outlive.replica.place import Place
 from outlive.storage import verify
 from outlive.storage.lmdb import LmdbStore
+from outlive.storage.snapshot_file import Snapshot
 from outlive.storage.snapshots import SnapshotStore
 from outlive.strict_toml import dump
 from outlive.types import Vote
@@ -239,6 +242,39 @@ def test_stop_says_if_a_migration_is_in_no_snapshot(
     left.directory.remember(msgspec.structs.replace(left.cluster, versions=[ran], may_have_migrated=True))
     commands._warn_before_deploy(left.directory, [{"confirmed": 2, "blocking_letter": 0, "log_kept_why": ""}])
     assert (commands.MIGRATED_AT_STOP in capsys.readouterr().err) == warns
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", [OSError(errno.EIO, "Input/output error"), StorageBroken("it is damaged")])
+def test_no_bad_read_has_a_deploy_go_on_from_an_older_snapshot(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: Exception
+) -> None:
+    """The new version executed answered writes again, by its own rules. Each read of a snapshot fails in one deploy."""
+    verify, reads = Snapshot.verify, 0
+
+    def verify_badly(snapshot: Snapshot) -> None:
+        nonlocal reads
+        reads -= 1
+        if not reads:
+            raise fault
+        verify(snapshot)
+
+    monkeypatch.setattr(Snapshot, "verify", verify_badly)
+    for bad_read in itertools.count(1):
+        (path := tmp_path / str(bad_read)).mkdir()
+        left = Left(path, monkeypatch)
+        for replica in left.replicas:
+            store = SnapshotStore(replica.directory / "snapshots", left.cluster.cluster)
+            made(store, 3, b"[]", cluster=left.cluster.cluster, version=VERSION.digest)
+        reads = bad_read
+        try:
+            Admission(left.directory).admit(left.cluster, Version(["two"], {}))
+        except (StorageBroken, IdentityRefused):
+            assert sum(one.slot == 3 for replica in left.replicas for one in replica.held()) >= 2
+            continue
+        assert [(replica.log_start(), replica.held()[0].slot) for replica in left.replicas] == [(3, 3)] * 3
+        if reads > 0:  # the deploy had fewer
+            break
 
 
 def test_damaged_settings_are_named_and_cost_no_state(left: Left) -> None:

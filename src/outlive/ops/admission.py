@@ -11,7 +11,7 @@ What a deploy drops is kept in `before-N`, where the version before can be run a
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import msgspec
@@ -81,7 +81,7 @@ class Admission:
             if (earlier := self._earlier_version(cluster)) not in (None, version.digest):
                 self.kept_earlier = self._left_by(cluster, earlier)
             self.is_rollback = earlier == version.digest
-            self._close_log(cluster, ignored)
+            self._close_log(cluster, ignored, lambda: self._refuse_if_at_stake(cluster, change, version))
         elif cluster.versions and not cluster.files:
             self._keep_log(cluster, ignored, contract=contract)
         for home in self._directory.path.glob("r[0-9]*"):
@@ -220,18 +220,24 @@ class Admission:
             _have_restored(replicas, self.kept)
         share_agreed_snapshot(replicas, ignored)
 
-    def _close_log(self, cluster: ClusterInfo, ignored: Sequence[str]) -> None:
-        """Leave only snapshots of what another version was asked; all as it was is kept beside them."""
+    def _close_log(self, cluster: ClusterInfo, ignored: Sequence[str], check_again: Callable[[], None]) -> None:
+        """Leave only snapshots of what another version was asked; all as it was is kept beside them.
+
+        Any look at a snapshot may find it damaged, and fall back on an older one. So `check_again` comes last.
+        """
         replicas = self._directory.stopped(cluster)
-        if all(replica.snapshot() for replica in replicas):
-            self.kept = self._directory.copy_logs(cluster, replicas)
-            source, parted = most_alike(replicas, ignored)
-            self.warnings += overwritten(source, parted, self.kept)
-            _have_restored(replicas if self._earlier_version(cluster) else [*parted], self.kept)
-            for replica in replicas:
-                replica.keep_only_snapshot_of(source)
-            for replica in replicas:
-                replica.drop_log()
+        if not all(replica.snapshot() for replica in replicas):
+            check_again()
+            return
+        self.kept = self._directory.copy_logs(cluster, replicas)
+        source, parted = most_alike(replicas, ignored)
+        self.warnings += overwritten(source, parted, self.kept)
+        _have_restored(replicas if self._earlier_version(cluster) else [*parted], self.kept)
+        check_again()
+        for replica in replicas:
+            replica.keep_only_snapshot_of(source)
+        for replica in replicas:
+            replica.drop_log()
 
 
 def _have_restored(replicas: Sequence[Stopped], kept: Path) -> None:

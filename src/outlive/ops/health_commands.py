@@ -118,9 +118,11 @@ def _missing(state: str, data_dir: Path | None, admin: str | None, tls: Path | N
     try:
         rows = _cluster(listener(data_dir, admin, tls))["replicas"]
     except NetworkRefused as error:
-        if isinstance(error, NoRun) and before not in ("", error.what):
+        if not isinstance(error, NoRun):
+            return error.what
+        if before not in ("", str(error)):
             raise NetworkRefused("the run has ended", "its own output says why") from error
-        return error.what
+        return str(error)  # with its hint: the run may have another --data-dir
     late = [row for row in rows if row["state"] != state]
     if gone := [row for row in late if row.get("refused_to_start") or row.get("lost_directory")]:
         raise NetworkRefused(f"{gone[0]['name']} has stopped for good", "see `outlive status`")

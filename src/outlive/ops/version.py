@@ -146,9 +146,9 @@ class Stopped(NamedTuple):
             chosen = recovered.base.index + sum(store.counts(recovered.base.slot + 1, recovered.chosen))
         return chosen, [vote.batch for _, vote in sorted(recovered.votes.items())]
 
-    def snapshot(self, until: Slot | None = None) -> Snapshot | None:
-        """Return the newest snapshot, up to a slot, that can be read. Damaged ones are put aside."""
-        return store.newest_sound(until) if (store := self._snapshots()) else None
+    def snapshot(self, until: Slot | None = None, *, or_older: bool = True) -> Snapshot | None:
+        """Return the newest sound snapshot, up to a slot. Damaged ones are put aside; see `newest_at_rest`."""
+        return store.newest_at_rest(until, or_older=or_older) if (store := self._snapshots()) else None
 
     def snapshot_at(self, slot: Slot) -> Snapshot | None:
         """Return the snapshot of that very slot, if it can be read."""
@@ -246,7 +246,7 @@ class Stopped(NamedTuple):
         The source loses its others too. It would fall back on one of the same slot, which may lack state.
         What is here goes only once that is on the disk: if this is broken off, the next start has to find a snapshot.
         """
-        if snapshot := source.snapshot():
+        if snapshot := source.snapshot(or_older=False):
             taken = self.add_snapshot(snapshot)
             for needless in set(taken.parent.iterdir()) - {taken}:
                 needless.unlink()
@@ -279,7 +279,7 @@ class Stopped(NamedTuple):
 
     def drop_log(self) -> None:
         """Drop what the newest snapshot stands for, so that nobody can execute it."""
-        snapshot = self.snapshot()
+        snapshot = self.snapshot(or_older=False)
         if snapshot is None:
             return
         facts = snapshot.manifest.facts

@@ -40,6 +40,7 @@ from outlive.types import Index, Outcome, Slot
 log = structlog.get_logger(room="replica")
 
 NO_INDEX_HINT = 'in state contract a service has to answer it with 200 and {"index": N}, from 0 on, once it has loaded'
+NOT_RESTORED_HINT = "this copy serves nobody until a start succeeds, from an earlier snapshot or the log if need be"
 BEHIND_SNAPSHOT = "the service is behind the snapshot, so that replaces its own state"
 BEHIND_HINT = "what the export forgets is lost here; if the last requests were refused, store their index too"
 ANOTHER_LOG = (
@@ -129,7 +130,7 @@ class Starter:
             if isinstance(error, PassedOver):
                 log.info("snapshot passed over", why=str(error))
             else:
-                log.error("service can't be restored", why=str(error))
+                log.error("service can't be restored", why=str(error), hint=NOT_RESTORED_HINT)
                 await self._service.has_ended()  # this waits a moment: a server may print why only after its 500
             await self._service.end()
             return False

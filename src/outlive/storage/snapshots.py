@@ -61,6 +61,7 @@ DIRECTORY_NAME = "snapshots"
 _NO_DAMAGE = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 """With one of these it is this process that lacks something, so no other snapshot would do better."""
 _UNREAD_HINT = "check its owner, its rights and the disk"
+_START_AGAIN_HINT = f"{_UNREAD_HINT}, then start again; if it is lost, remove it"
 _PROOFS_KEPT = 8
 """A proven snapshot may take so long to fetch that later ones are proven meanwhile."""
 
@@ -222,6 +223,19 @@ class SnapshotStore:
     def newest_sound(self, until: Slot | None = None) -> Snapshot | None:
         """Return the newest snapshot, up to a slot, after all of it was verified; damaged ones are put aside."""
         return next((one for one in self.held if (until is None or one.slot <= until) and self.is_sound(one)), None)
+
+    def newest_at_rest(self, until: Slot | None = None, *, or_older: bool = True) -> Snapshot | None:
+        """As `newest_sound`, for a replica that does not run. Raises StorageBroken if one can't be read just now.
+
+        A deploy asks several times, and drops the log by the answers. So a passing error must not change them.
+        Without `or_older`, it also raises for one that is damaged.
+        """
+        for one in (one for one in self.held if until is None or one.slot <= until):
+            if self.is_sound(one):
+                return one
+            if one.path.exists() or not or_older:
+                raise StorageBroken(f"a snapshot can't be read - {one.path}", _START_AGAIN_HINT)
+        return None
 
     def is_sound(self, snapshot: Snapshot) -> bool:
         """Verify all of a snapshot, and put it aside if it is damaged."""
@@ -447,7 +461,7 @@ class SnapshotStore:
                 snapshot = Snapshot(path, sealed_in(path))
             except OSError as error:  # it may be sound, and the only one from which the log leads on
                 what = f"a snapshot can't be read: {error.strerror} - {path}"
-                raise StorageBroken(what, f"{_UNREAD_HINT}, then start again; if it is lost, remove it") from error
+                raise StorageBroken(what, _START_AGAIN_HINT) from error
             except StorageBroken as error:
                 log.error("snapshot not usable", name=path.name, why=str(error))
                 path.rename(path.with_suffix(DAMAGED))
