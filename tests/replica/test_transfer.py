@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import functools
 import random
 from collections.abc import AsyncIterator, Callable
@@ -183,6 +184,15 @@ async def test_a_copy_without_a_log_or_a_sound_snapshot_waits_for_a_peers(cluste
     await late.ready(60)
     assert late.keeper.kept == bodies(1, 60)
     assert late.applied == []
+
+
+async def test_snapshots_that_could_not_be_read_are_offered_again(cluster: Cluster) -> None:
+    """Their replica needs none itself. But without a second copy there is no write, and so no new snapshot."""
+    await cluster.trimmed(1)
+    store = cluster.up[1].store
+    for snapshot in store.held:
+        store._on_unreadable(snapshot, OSError(errno.EIO, "Input/output error"))
+    await cluster.start(3).ready(60)
 
 
 async def test_a_copy_says_so_if_nobody_has_the_snapshot_that_it_needs(cluster: Cluster) -> None:

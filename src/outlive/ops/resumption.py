@@ -73,7 +73,10 @@ GONE_HINT = (
     "mount its disk; if that is lost, first run the last version, and `outlive members replace %s`; if most are"
     " lost, see docs/membership.md; --fresh drops all data"
 )
-DAMAGED_HINT = "first run the last version, `outlive members replace %s`, and `outlive stop`; then deploy"
+DAMAGED_HINT = (
+    "if it is the disk, see to that and start again; else first run the last version, `outlive members replace %s`, and"
+    " `outlive stop`; then deploy"
+)
 UNLIKE_HINT = (
     "if a SIGTERM to the service or a deleted file has cost state, run the last version with --trust log; to"
     " keep what a read, a timer or another environment has put there, add --trust snapshot; if it means nothing, name"
@@ -160,7 +163,7 @@ class Resumption:
             try:
                 one.last_request()
             except StorageBroken as error:
-                what = f"the service has changed, and the log of {one.name} is damaged: {error.what}"
+                what = f"the service has changed, and the log of {one.name} is damaged, or its disk fails: {error.what}"
                 raise StorageBroken(what, DAMAGED_HINT % one.name) from error
 
     def _drop_old_code(self, cluster: ClusterInfo, version: Version) -> None:

@@ -25,7 +25,6 @@ There are five ways to an earlier start. Each has the store doubt the snapshot, 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, NoReturn, TypeVar
@@ -59,8 +58,6 @@ MAY_BE_MENDED = (
     " is still whole, all is well once its first drill has passed"
 )
 SHORT_LOG = "its newest snapshot is at command %d, and no peer has sent the log or the answers up to there yet"
-READ_AGAIN_SECONDS = 2.0
-"""Between two tries of snapshots that the disk has failed to read, while there is no other."""
 SHORT_LOG_HINT = "start the other replicas; if all run and their logs are from a backup, put a newer log back"
 TWO_VERSIONS_BACK = (
     "the last version's snapshots have failed, and this one is of a version before that: if the last version migrated"
@@ -198,19 +195,11 @@ class Restorer:
                 await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
             elif not self.reconsider():
                 log.warning("no snapshot here for the beginning of the log", slot=self._first_slot)
-                await self._wait_for_snapshot()
+                await self._obtain(self._first_slot)
         if snapshot is not None and snapshot.slot > self._ordering.status().point:
             facts = snapshot.manifest.facts
             self._ordering.install(facts.base, facts.membership)
         return snapshot
-
-    async def _wait_for_snapshot(self) -> None:
-        """Return once a peer's has come, or the disk gives one again that it had failed to read."""
-        while not await asyncio.to_thread(self._store.read_again):
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(READ_AGAIN_SECONDS):
-                    return await self._obtain(self._first_slot)
-        return None
 
     async def _wait_for_log(self) -> None:
         loop = asyncio.get_running_loop()

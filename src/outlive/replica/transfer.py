@@ -256,7 +256,14 @@ class Transfer:
         while True:
             self._tell(self._channel.peers(), self.samples.news() if self.samples else ())
             self._look()
+            await self._read_again_if_needed()
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
+
+    async def _read_again_if_needed(self) -> None:
+        """Without a snapshot from which the log leads on, this copy can't start, and no peer that is behind can."""
+        is_needed = self._newest_slot() < max(self._needed, self._ordering.base.slot)
+        if is_needed and self.store.has_unread and await asyncio.to_thread(self.store.read_again):
+            self._came.set()
 
     def _tell(self, to: tuple[ReplicaId, ...], reads: tuple[bytes, ...] = ()) -> None:
         store, misread = self.store, self.misread.found if self.misread else None

@@ -278,6 +278,11 @@ class SnapshotStore:
         else:
             self.quarantine(snapshot, str(error))
 
+    @property
+    def has_unread(self) -> bool:
+        """Whether `read_again` has anything to try."""
+        return bool(self._unread)
+
     def read_again(self) -> bool:
         """Hold those again that the disk failed to read, if it reads them now. Say whether it does any."""
         sound = [one for one in self._unread if _reads_well(one)]
