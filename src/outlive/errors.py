@@ -7,6 +7,10 @@ Broken: an invariant or a disk failed. The process ends; recovery is the handler
 
 from __future__ import annotations
 
+import errno
+
+DISK_FAULTS = (errno.ENOSPC, errno.EDQUOT, errno.EIO)
+
 
 def encodable(text: str) -> str:
     """Escape what UTF-8 can't hold. A file's name or a key in JSON may have it, and encoders raise at it."""

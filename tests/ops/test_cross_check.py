@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -16,7 +17,7 @@ from tests.storage.spoiling import BALLOT, spoil
 from outlive import limits
 from outlive.config import RouteConfig, RunConfig, SnapshotConfig, load_sidecar, route_policy
 from outlive.consensus.core import Persist
-from outlive.errors import IdentityRefused
+from outlive.errors import IdentityRefused, StorageBroken
 from outlive.intercept.policy import Mode
 from outlive.ops import compose, cross_check
 from outlive.ops.stand_in import _start_for
@@ -193,6 +194,27 @@ def test_a_check_that_crashes_stops_a_deploy_and_no_other_run(
     assert "could not be checked against the log" in note
     with pytest.raises(IdentityRefused, match="a deploy keeps nothing else"):
         cross_check.check_snapshots([replica], "one", RunConfig(), print, drops_log=True)
+
+
+def test_a_deploy_is_refused_if_the_disk_fails_during_the_check(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*given: object) -> None:
+        raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr(cross_check, "_perform", fail)
+    with pytest.raises(IdentityRefused, match=r"could not be checked.*Input/output error"):
+        cross_check.check_snapshots([left(tmp_path)], "one", RunConfig(), print, drops_log=True)
+
+
+@pytest.mark.parametrize(("blocked", "error"), [("misread.json", OSError), ("misread.json.new", StorageBroken)])
+def test_no_run_goes_on_if_what_a_check_finds_cannot_be_read_or_kept(
+    tmp_path: Path, blocked: str, error: type[Exception]
+) -> None:
+    replica = left(tmp_path)
+    (replica.directory / blocked).mkdir()
+    with pytest.raises(error):
+        notes_on(replica)
 
 
 def test_a_run_without_drills_does_not_turn_off_the_check_of_the_next(tmp_path: Path) -> None:

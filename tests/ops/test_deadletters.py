@@ -197,6 +197,7 @@ async def test_a_retry_that_is_set_aside_after_its_answer_here_takes_the_place_o
         await until(lambda: troubles and not desk.copy.desk.in_flight())
     rebuild(troubles[0])
     assert f"it is letter {applied + 1} now" in (await retrying)[1]["hint"]
+    await until(lambda: desk.copy.recovery.ready and applied + 1 in desk.copy.applier.sessions.letters)
     assert [row["index"] for row in await desk.rows()] == [applied + 1]
 
 

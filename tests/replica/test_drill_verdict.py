@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import random
 import time
 from collections.abc import Callable
@@ -13,10 +14,11 @@ from tests.replica.drilled import ALL, END, START, Drilled
 from tests.replica.parts import Request, command, http
 
 from outlive import limits
+from outlive.errors import Misbehaviour, StorageBroken
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN
 from outlive.replica.broken_off import broken_off
 from outlive.replica.difference import CHANCE, CLOCK, Difference
-from outlive.replica.drill_verdict import INCOMPLETE, INDEX_NOT_STORED, RESTARTED, DrillReport
+from outlive.replica.drill_verdict import INCOMPLETE, INDEX_NOT_STORED, RESTARTED, DrillReport, no_result
 from outlive.replica.samples import ANSWER, NO_ANSWER, Samples
 from outlive.replica.sessions import SessionTable
 from outlive.types import Outcome
@@ -433,3 +435,9 @@ async def test_a_clock_in_whole_seconds_is_told_from_missing_state(
     report = await drilled.report(ALL)
     assert report.difference is not None
     assert (report.result, report.difference.cause) == ("parted", CLOCK)
+
+
+def test_only_a_fault_of_the_disk_fails_a_check_that_was_cut_short() -> None:
+    of_disk = OSError(errno.EIO, "Input/output error"), StorageBroken("the log can't be read")
+    of_service = ConnectionResetError(errno.ECONNRESET, "reset"), Misbehaviour("no HTTP")
+    assert [no_result(error).result for error in (*of_disk, *of_service)] == ["failed", "failed", "unclear", "unclear"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import subprocess
 import sys
@@ -18,6 +19,7 @@ from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME, Mode, claim
 from outlive.storage.lmdb import LmdbStore
 from outlive.storage.rescue import AUDIT_NAME, Start, rescue
+from outlive.storage.snapshot_file import Snapshot
 from outlive.storage.snapshots import DIRECTORY_NAME, SnapshotStore
 from outlive.types import NO_BASE, NOOP, Membership, ReplicaId, Vote, founding
 
@@ -73,6 +75,18 @@ def test_its_own_entry_comes_after_a_snapshot_that_is_further_than_the_log(direc
     recovered = rescued_with_snapshot(directory, slot)
     assert (recovered.base, recovered.chosen) == (facts(slot).base, slot)
     assert recovered.votes == {slot + 1: Vote(BALLOT, SURVIVOR.batch())}
+
+
+def test_it_is_refused_while_the_newest_snapshot_cannot_be_read(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(snapshot: Snapshot) -> None:
+        raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr(Snapshot, "verify", fail)
+    with pytest.raises(StorageBroken, match="a snapshot can't be read"):
+        rescued_with_snapshot(directory, 9)
+    assert not (directory / AUDIT_NAME).exists()
 
 
 def test_it_follows_a_change_of_members_that_only_the_snapshot_knows_to_be_chosen(directory: Path) -> None:

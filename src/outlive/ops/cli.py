@@ -7,16 +7,13 @@ months beside every replica and needs none of it.
 from __future__ import annotations
 
 import contextlib
-import errno
 import gc
 import os
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from outlive.errors import Misuse, OutliveError, StorageBroken
-
-_DISK_FAULTS = (errno.ENOSPC, errno.EDQUOT, errno.EIO)
+from outlive.errors import DISK_FAULTS, Misuse, OutliveError, StorageBroken
 
 
 def main() -> None:
@@ -39,7 +36,7 @@ def main() -> None:
         _drop_output()  # its reader went away, as `head` does
         code = 1
     except OSError as error:
-        if debug or (error.filename is None and error.errno not in _DISK_FAULTS):
+        if debug or (error.filename is None and error.errno not in DISK_FAULTS):
             raise
         code = _tell(_disk_fault(error))
     sys.exit(code)

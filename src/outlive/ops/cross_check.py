@@ -18,7 +18,7 @@ import msgspec
 
 from outlive.config import RunConfig, SidecarConfig, load_sidecar
 from outlive.durable import remove_tree
-from outlive.errors import IdentityRefused, Misuse, OutliveError
+from outlive.errors import Broken, IdentityRefused, Misuse, OutliveError, StorageBroken
 from outlive.ops import drill
 from outlive.ops.version import Stopped, are_worth_comparing, leaves_state_out, most_alike, newest_holders
 from outlive.replica.drill import WORK
@@ -37,7 +37,7 @@ STILL_CHECKING = (
     " - to go on without the check, press Ctrl-C and set snapshot.drill = false for one run"
 )
 NOT_CHECKED = "the last snapshot could not be checked, and a deploy keeps nothing else"
-CRASHED_HINT = "try again; to deploy without the check, set snapshot.drill = false for one run"
+CRASHED_HINT = "check the disk and try again; to deploy without the check, set snapshot.drill = false for one run"
 RUN_ONCE_HINT = "first run the last version here once; or, to deploy unchecked, set snapshot.drill = false for one run"
 KEEP_LOG_HINT = (
     "to keep all old writes as they are, deploy it (docs/new-version.md); --trust snapshot keeps only those up to the"
@@ -57,7 +57,7 @@ def check_snapshots(
 
     Return None if there is nothing to check: it has taken no snapshot, or is known to leave state out.
     The same goes if its settings allow no cross-check (`_last_config`).
-    Raises IdentityRefused if it crashes or lacks settings before a run that `drops_log`: there is no later check.
+    Raises IdentityRefused if it fails or lacks settings before a run that `drops_log`: there is no later check.
     """
     ignored = run.snapshot.ignore
     takers = [one for one in replicas if (newest := one.snapshot()) and newest.manifest.version == version]
@@ -71,16 +71,15 @@ def check_snapshots(
         note("checking the last snapshot against the log")
         seconds = SECONDS_MAX if not drops_log and _has_passed_drill(replica, version) else UNTRIED_SECONDS_MAX
         report = asyncio.run(_perform(replica, _with_exceptions_of(run, config), seconds, note))
-    except ChildProcessError as error:
+    except (Broken, OSError) as error:  # its process was killed, or the disk has failed
         report = DrillReport("failed", str(error))
-    except (OutliveError, OSError) as error:
+    except OutliveError as error:
         if drops_log and isinstance(error, _NoSettings):
             raise IdentityRefused(f"{NOT_CHECKED}: {error}", RUN_ONCE_HINT) from error
         report = DrillReport("unclear", str(error))
     if report.difference is not None:
         note(f"warning: of the version that ran last, the snapshots leave state out: {report.why}")
-        for one in replicas:
-            one.misread(version, ignored).learn(Misread(version, report.difference))
+        _keep(replicas, Misread(version, report.difference), ignored)
     elif report.result == "not_restored":
         note(f"warning: the version that ran last can't take its snapshots back: {report.why}")
     elif report.result == "unlike_log":
@@ -90,6 +89,16 @@ def check_snapshots(
     elif warning := unchecked(report):
         note(f"warning: {warning}")
     return report
+
+
+def _keep(replicas: Sequence[Stopped], found: Misread, ignored: Sequence[str]) -> None:
+    """Raises StorageBroken if no disk takes it. The copies would start from those snapshots, or a deploy would."""
+    memories = [one.misread(found.version, ignored) for one in replicas]
+    for memory in memories:
+        memory.learn(found)
+    if memories[0].found and not leaves_state_out(replicas, found.version, ignored):
+        what = f"what the check has found can't be written - {replicas[0].directory}"
+        raise StorageBroken(what, "check the disk or make room, and start again")
 
 
 def check_new_version(

@@ -30,7 +30,7 @@ import msgspec
 from outlive import limits
 from outlive.addresses import split_address
 from outlive.config import SidecarConfig, load_sidecar
-from outlive.errors import OutliveError
+from outlive.errors import IdentityRefused, OutliveError, StorageBroken
 from outlive.ops import compose
 from outlive.ops.drill import REPORT, SETTINGS, STARTS, Job, comeback_seconds, step_seconds
 from outlive.ops.mounts import show_home
@@ -171,6 +171,8 @@ async def _cross_checked(
             return DrillReport("passed")  # no write is left to check it by, as after a deploy
         start = (_start_of_newcomer if is_successor else _start_for)(end, given, replica.log_start())
         log = replica.entries(start.slot if start else 0)
+    except (StorageBroken, IdentityRefused) as error:  # the run has just read this log
+        return DrillReport("failed", error.what)
     except OutliveError as error:
         return DrillReport("unclear", error.what)
     if not log or log[-1].point < end.slot:

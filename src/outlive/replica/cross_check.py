@@ -33,7 +33,14 @@ from outlive.replica.answers import is_lasting_refusal
 from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.broken_off import service_status
 from outlive.replica.difference import CLOCK, Difference, summary
-from outlive.replica.drill_verdict import DrillReport, failed_commands, like_living, living_outcomes, not_taken_back
+from outlive.replica.drill_verdict import (
+    DrillReport,
+    failed_commands,
+    like_living,
+    living_outcomes,
+    no_result,
+    not_taken_back,
+)
 from outlive.replica.misread import STORED_OTHERWISE
 from outlive.replica.samples import UNANSWERED, place_of
 from outlive.replica.stand_in import NotRestored, Replay, StandIn, Unanswered, commands_of
@@ -96,7 +103,7 @@ async def cross_check(
     try:
         check = _Check(stand_in, start, end, log, living_outcomes(end, errors))
     except (OutliveError, OSError) as error:
-        return DrillReport("unclear", str(error))
+        return no_result(error)
     report = await check.report()
     if report.result in {"unclear", "not_restored"} and later is not None:
         rest = [entry for entry in log if entry.point > later.slot]
@@ -113,7 +120,7 @@ async def check_successor(
     try:
         unlike = await _Check(stand_in, start, end, log, living_outcomes(end, errors)).unlike_last_version()
     except (OutliveError, OSError) as error:
-        return DrillReport("unclear", str(error))
+        return no_result(error)
     return DrillReport("unlike_log" if unlike else "passed", unlike)
 
 
@@ -136,7 +143,7 @@ class _Check(NamedTuple):
                     return DrillReport("unlike_log", f"{unlike} (nor could the export be checked: {error})")
             return DrillReport("not_restored", str(error))
         except (OutliveError, OSError) as error:
-            return DrillReport("unclear", str(error))
+            return no_result(error)
 
     async def _verdict(self) -> DrillReport:
         kinds = kinds_of_writes(self.log, self.end.index, self.living)

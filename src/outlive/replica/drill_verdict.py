@@ -31,7 +31,7 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from outlive import limits
-from outlive.errors import Misbehaviour, OutliveError
+from outlive.errors import DISK_FAULTS, Misbehaviour, OutliveError, StorageBroken
 from outlive.ordering import Delivered
 from outlive.replica.answers import TRY_LATER, makes_good
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN
@@ -67,6 +67,15 @@ class DrillReport(msgspec.Struct, frozen=True):
     """Why it failed, or why nothing follows from a difference; if it passed, what was not compared."""
     difference: Difference | None = None
     """Where states differ that must not, and the likely cause."""
+
+
+def no_result(error: OutliveError | OSError) -> DrillReport:
+    """Return the report of a cross-check that was cut short.
+
+    A service may never allow a verdict, so a deploy goes on without one. A fault of the disk is no such reason.
+    """
+    is_of_disk = isinstance(error, OSError) and error.errno in DISK_FAULTS
+    return DrillReport("failed" if is_of_disk or isinstance(error, StorageBroken) else "unclear", str(error))
 
 
 ReplayWithout = Callable[[frozenset[Index]], Awaitable[Replay]]

@@ -22,10 +22,19 @@ T = TypeVar("T")
 def read_memo(file: Path, kind: type[T]) -> T | None:
     """Return what the file holds; None if it is missing or can't be read."""
     try:
+        return read_memo_or_raise(file, kind)
+    except OSError as error:
+        log.warning("can't be read", file=str(file), why=str(error))
+        return None
+
+
+def read_memo_or_raise(file: Path, kind: type[T]) -> T | None:
+    """As `read_memo`, but raise OSError if the disk fails: the file may be sound."""
+    try:
         return msgspec.json.decode(file.read_bytes(), type=kind)
     except FileNotFoundError:
         return None
-    except (OSError, UnicodeDecodeError, msgspec.MsgspecError) as error:
+    except (UnicodeDecodeError, msgspec.MsgspecError) as error:
         log.warning("can't be read", file=str(file), why=str(error))
         return None
 

@@ -14,7 +14,7 @@ import msgspec
 
 from outlive.durable import replace_file
 from outlive.replica.difference import Difference
-from outlive.replica.memos import read_memo, write_memo
+from outlive.replica.memos import read_memo_or_raise, write_memo
 from outlive.replica.samples import ANSWER, KEY_ORDER
 
 FILE_NAME = "misread.json"
@@ -74,4 +74,5 @@ def merge(files: Sequence[Path]) -> None:
 
 
 def _read(file: Path) -> list[Misread]:
-    return read_memo(file, list[Misread]) or []  # if it is damaged, peers have it too
+    """Raises OSError. Nobody asks a peer before a deploy drops the log."""
+    return read_memo_or_raise(file, list[Misread]) or []  # if it is damaged, peers have it too

@@ -108,7 +108,7 @@ def _next_start(directory: Path, identity: Identity, image: Start | None) -> Sta
     """Return what the replica will go on from: its newest snapshot or its image, whichever is further."""
     if image is not None and not image.base.slot:
         return image  # its snapshots may hold an image that it has discarded, so its next start deletes them
-    snapshot = SnapshotStore(directory / DIRECTORY_NAME, identity.cluster).newest_sound()
+    snapshot = SnapshotStore(directory / DIRECTORY_NAME, identity.cluster).newest_at_rest()
     if snapshot is None or (image is not None and image.base.slot >= snapshot.slot):
         return image
     return Start(snapshot.manifest.facts.base, snapshot.manifest.facts.membership)
