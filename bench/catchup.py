@@ -6,8 +6,6 @@ that nothing but a snapshot brings it back; without, the log is all there is. It
 proven, and executes up to five checkpoint distances after that.
 """
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ All clusters run side by side, and only one of them has work at a time. Ratios a
 round. The latency that counts is that of the slowest request: a checkpoint stops a copy's service for a moment.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager

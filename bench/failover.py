@@ -6,8 +6,6 @@ Idempotency-Key until its write is acknowledged, by whichever replica, so that t
 acknowledged writes.
 """
 
-from __future__ import annotations
-
 import argparse
 import http.client
 import itertools

@@ -7,8 +7,6 @@ to the one that executes; a single one comes there itself. As in `bench.run`, on
 bars are for FastAPI. Results go to bench/results as JSON. It refuses to start without what the services need.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -6,8 +6,6 @@ log included), and how many commands each log holds. All three should level off;
 second half beside the most of the first.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import time

@@ -1,7 +1,5 @@
 """Puts load on one or more addresses at once with wrk, and merges what each wrk saw."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections import Counter

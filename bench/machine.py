@@ -1,7 +1,5 @@
 """What figures were measured on, and how fast that was at the moment: they mean little without."""
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import platform

@@ -8,8 +8,6 @@ its figures to bench/results as JSON, and growth a picture to docs/images. It re
 runtime.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Turns samples into a table, the verdict on the bars, JSON, and a picture."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterable, Sequence
@@ -152,7 +150,7 @@ def columns(found: Sequence[NamedTuple]) -> str:
     cells = [[name.replace("_", " ") for name in found[0]._fields]]
     cells += [[f"{value:.2f}" if isinstance(value, float) else str(value) for value in row] for row in found]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    return "\n".join("  ".join(map(str.rjust, line, widths)) for line in cells)
+    return "\n".join("  ".join(map(str.rjust, line, widths, strict=True)) for line in cells)
 
 
 def verdicts(found: Iterable[Bar]) -> str:

@@ -10,8 +10,6 @@ with neither order nor proxy, and the rate that one copy reaches then.
 Results go to bench/results as JSON, SVG and PNG. It refuses to start without wrk, nginx, or the app's runtime.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

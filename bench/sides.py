@@ -1,7 +1,5 @@
 """The four things that are measured, running side by side: a bare app, nginx before it, three bare copies, Outlive."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -6,8 +6,6 @@ All three clusters run all the time, and take turns at each load. The machine's 
 whole runs of `bench.run` can't be compared. A single client goes to the leader.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

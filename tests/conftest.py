@@ -1,7 +1,5 @@
 """Settings for all tests, and which directories `make test` leaves out."""
 
-from __future__ import annotations
-
 import gc
 
 import pytest

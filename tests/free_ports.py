@@ -4,8 +4,6 @@
 and its use.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

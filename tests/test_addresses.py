@@ -1,7 +1,5 @@
 """Addresses as they are written."""
 
-from __future__ import annotations
-
 import pytest
 
 from outlive.addresses import is_loopback, is_unspecified, join_address, split_address

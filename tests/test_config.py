@@ -1,7 +1,5 @@
 """Settings: precedence, origins, and every way to get them wrong."""
 
-from __future__ import annotations
-
 import os
 import socket
 import tomllib

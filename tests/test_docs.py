@@ -1,7 +1,5 @@
 """What the documents say must be so: names exist, tables are complete, links lead somewhere."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import json

@@ -1,7 +1,5 @@
 """What an error says can be written anywhere."""
 
-from __future__ import annotations
-
 import os
 
 import msgspec

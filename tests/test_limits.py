@@ -1,7 +1,5 @@
 """Every bound has one definition, a number above zero, and its unit in its name or in words beside it."""
 
-from __future__ import annotations
-
 import ast
 from collections import Counter
 from pathlib import Path

@@ -1,7 +1,5 @@
 """README's first block is what a newcomer types first, so it has to be right, and it has to work."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Bytes on disk: golden strings, round trips, and nothing but the declared error on nonsense."""
 
-from __future__ import annotations
-
 import zlib
 
 import pytest

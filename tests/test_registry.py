@@ -1,7 +1,5 @@
 """The one list of names: everything in it exists, and nothing else does."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import pytest

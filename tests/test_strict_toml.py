@@ -1,7 +1,5 @@
 """Every problem of a TOML document at once, with its line and a way out."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -1,7 +1,5 @@
 """A background task does not fail in silence."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 

@@ -1,7 +1,5 @@
 """The rules of the house, as far as a program can see them; ruff, mypy and import-linter hold the others."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import re
@@ -143,6 +141,14 @@ def test_no_error_is_swallowed(path: Path) -> None:
         if isinstance(node, ast.ExceptHandler):
             assert node.type is not None, f"bare except in line {node.lineno}"
             assert not isinstance(node.body[0], ast.Pass), f"silent except in line {node.lineno}"
+
+
+@pytest.mark.parametrize("path", [path for path in MODULES if "sim" not in path.relative_to(SOURCE).parts], ids=name_of)
+def test_no_disk_error_passes_for_a_missing_file(path: Path) -> None:
+    """Ask `outlive.paths`. An `entry` is one of `os.scandir`, and `os.path` is for where an error may count as no."""
+    for node in ast.walk(tree_of(path)):
+        if isinstance(node, ast.Attribute) and node.attr in {"exists", "is_dir", "is_file", "is_symlink", "glob"}:
+            assert ast.unparse(node.value) in {"entry", "os.path", "glob"}, f"line {node.lineno}"
 
 
 def test_nothing_is_left_for_later() -> None:

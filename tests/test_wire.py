@@ -1,7 +1,5 @@
 """Bytes on the wire: golden strings, round trips, and nothing but the declared errors on nonsense."""
 
-from __future__ import annotations
-
 import itertools
 import struct
 import zlib

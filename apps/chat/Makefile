@@ -3,7 +3,7 @@
 
 PYTHON ?= python3
 BIN := .venv/bin
-NPM := PATH="$(CURDIR)/.venv/bin:$$PATH" npm --prefix page
+NPM := npm --prefix page
 INSTALLED := .venv/installed
 SERVERS ?= postgresql redis rabbitmq nginx java maven kafka versitygw curl
 INTERPRETERS := chat/scripts/sandbox/lua.wasm
@@ -57,9 +57,11 @@ $(INSTALLED): pyproject.toml requirements/dev.txt
 	@touch $@
 
 $(INTERPRETERS): $(wildcard interpreters/*) $(INSTALLED)
-	PATH="$(CURDIR)/$(BIN):$$PATH" PYTHON=$(CURDIR)/$(BIN)/python interpreters/build
+	../../.ci/ensure go node
+	PYTHON=$(CURDIR)/$(BIN)/python interpreters/build
 	$(BIN)/python -m chat.scripts.sandbox
 
-$(PAGE): $(INSTALLED) page/package-lock.json $(shell find page/src -type f 2>/dev/null)
+$(PAGE): page/package-lock.json $(shell find page/src -type f 2>/dev/null)
+	../../.ci/ensure node
 	$(NPM) ci --no-audit --no-fund
 	$(NPM) run build

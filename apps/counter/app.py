@@ -11,8 +11,6 @@ Numbers are the integers that a double holds exactly, so that `app.js` beside th
 It refuses malformed JSON (400), unknown paths (404), wrong methods (405), long bodies (413) and overflow (422).
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Awaitable, Callable
@@ -94,7 +92,7 @@ def parse(body: bytes) -> dict[str, Any]:
         raise Refused(413, "body too long")
     try:
         operation = json.loads(body.decode(), parse_constant=refuse_constant)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise Refused(400, "body is not JSON") from None
     if not isinstance(operation, dict):
         raise Refused(400, "body is not a JSON object")

@@ -6,8 +6,6 @@
 The database is `data/ledger.db`. It needs nothing but Python, and knows nothing of replication.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sqlite3

@@ -10,8 +10,6 @@ The file starts anew with 1,000 lines at every start: what it held before belong
 It lies in `OUTLIVE_STATE_DIR`, or, where that is not set, has no name and dies with the process.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

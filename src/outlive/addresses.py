@@ -1,7 +1,5 @@
 """Addresses: host and port, as settings, memberships and greetings write them."""
 
-from __future__ import annotations
-
 import ipaddress
 
 from outlive.errors import Misuse

@@ -9,8 +9,6 @@ Rules: all problems are reported at once, each as one line `what - where - how t
 names the nearest known one. Lower rooms never see these shapes: `ops` hands each room its own options.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

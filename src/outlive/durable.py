@@ -1,7 +1,5 @@
 """Files that are there whole or not at all, whatever happens to the process or to the power; and whole trees."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import hashlib
@@ -14,6 +12,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import AnyStr
 from zlib import crc32
+
+from outlive.paths import exists, is_dir, is_symlink
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
 _CURED_BY_FLATTENING = (errno.EACCES, errno.EPERM, errno.EMFILE)
@@ -50,12 +50,12 @@ def without_checksum(contents: bytes) -> bytes:
 
 def remove_tree(path: Path) -> None:
     """Remove a directory, if there is one, also if it is deep, or its owner may not write there. Raises OSError."""
-    if not path.exists():
+    if not exists(path):
         return
     try:
         shutil.rmtree(path)
     except (OSError, RecursionError) as error:
-        if path.is_symlink() or (isinstance(error, OSError) and error.errno not in _CURED_BY_FLATTENING):
+        if is_symlink(path) or (isinstance(error, OSError) and error.errno not in _CURED_BY_FLATTENING):
             raise
         _flatten(path)
         shutil.rmtree(path)
@@ -65,9 +65,9 @@ def discard_tree(path: Path) -> None:
     """As `remove_tree`, but it loses its name first: half a directory could pass for a whole one at the next start."""
     old = path.with_name(path.name + ".discarded")
     remove_tree(old)
-    if path.is_symlink():
+    if is_symlink(path):
         path.unlink()  # what it leads to is not ours
-    elif path.exists():
+    elif exists(path):
         path.rename(old)
         fsync_path(path.parent)
         remove_tree(old)
@@ -103,12 +103,12 @@ def _last_first(directory: Path) -> list[Path]:
 
 
 def _is_directory(path: Path) -> bool:
-    return not path.is_symlink() and path.is_dir()
+    return not is_symlink(path) and is_dir(path)
 
 
 def empty_directory(path: Path) -> None:
     """Leave an empty directory. One that is there stays the same one, since it may be mounted. Raises OSError."""
-    if path.is_symlink():
+    if is_symlink(path):
         path.unlink()  # what it leads to is not ours
     path.mkdir(exist_ok=True)
     path.chmod(0o700)
@@ -167,7 +167,7 @@ def program(name: str) -> str:
     return shutil.which(name, path=os.path.dirname(sys.executable)) or name
 
 
-def real_path(path: AnyStr | os.PathLike[AnyStr]) -> AnyStr | None:
+def real_path[AnyStr: (bytes, str)](path: AnyStr | os.PathLike[AnyStr]) -> AnyStr | None:
     """Return where a path leads, even if nothing is there; None if it takes more links than Linux follows.
 
     `os.path.realpath` recurses for each link, and a client may have a service chain a thousand.

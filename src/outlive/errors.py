@@ -5,8 +5,6 @@ Misbehaviour: a peer, a client or the service sent nonsense. It is refused, coun
 Broken: an invariant or a disk failed. The process ends; recovery is the handler.
 """
 
-from __future__ import annotations
-
 import errno
 
 DISK_FAULTS = (errno.ENOSPC, errno.EDQUOT, errno.EIO)

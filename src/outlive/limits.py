@@ -4,8 +4,6 @@ Names end in the unit and the sense of the bound. What an operator may change is
 here.
 """
 
-from __future__ import annotations
-
 # --- time (the cores count ticks; only the driver knows how long one is) ---------------------------------------------
 
 TICK_SECONDS = 0.05

@@ -8,8 +8,6 @@ Rules: what is refused is refused with `StorageBroken`, and no other exception l
 Formats carry a version, and another version is refused. The checksum is that of `wire`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from typing import NamedTuple

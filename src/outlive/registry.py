@@ -4,8 +4,6 @@ A new engine, core, store or transport is one file, one line here, and the contr
 imported only when asked for, so an optional client library costs nothing to those who don't use it.
 """
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Mapping
 from typing import Any

@@ -8,8 +8,6 @@ which makes layers of settings a plain `|`. What to give instead of a bad value 
 Pure: text and tables in, values and problem lines out. It refuses unknown keys, missing keys, wrong types and ranges.
 """
 
-from __future__ import annotations
-
 import difflib
 import json
 import re

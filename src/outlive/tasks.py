@@ -4,8 +4,6 @@ asyncio reports a task's exception only when the task is collected. So one that 
 and the process goes on without its work.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from typing import Any

@@ -5,8 +5,6 @@ A client's request becomes a `Command` once, at the replica that took it, and st
 takes part in the consensus is a `Membership`, which is ordered like any other value.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from typing import NamedTuple, NewType

@@ -15,8 +15,6 @@ dependency on the one path that must not break; every single flipped bit and eve
 Neither guards against forgery: that is the task of the transport.
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Starts one of the apps as a process of its own and talks to it over a socket."""
 
-from __future__ import annotations
-
 import http.client
 import os
 import socket

@@ -1,7 +1,5 @@
 """The counter, in both languages: what it answers, and that the two answer with the same bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

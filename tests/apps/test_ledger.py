@@ -1,7 +1,5 @@
 """The counter in a database: its changes survive `kill -9`, which is all that replication by files asks for."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.apps.service import running

@@ -1,7 +1,5 @@
 """The log app: append_line and get_line over a file that starts anew each time."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

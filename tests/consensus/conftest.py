@@ -1,7 +1,5 @@
 """Tests that take `core` hold for every protocol."""
 
-from __future__ import annotations
-
 from typing import cast
 
 import pytest

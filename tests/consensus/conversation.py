@@ -5,12 +5,10 @@ says `sync`, and a Send waits for the Persists it vouches for. Every delivery is
 here knows which protocol the core speaks.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from outlive import limits
 from outlive.consensus.core import (
@@ -45,7 +43,6 @@ from outlive.types import Ballot, Base, Batch, Membership, ReplicaId, Slot, Vote
 
 ONE, TWO, THREE, FOUR, FIVE, SIX = (ReplicaId(number) for number in range(1, 7))
 
-M = TypeVar("M", bound=Message)
 CoreType = Callable[[ReplicaId, Membership, random.Random, Recovered], Core]
 
 
@@ -290,7 +287,7 @@ class Network:
 
     # --- what happened -----------------------------------------------------------------------------------------------
 
-    def said(self, kind: type[M], by: ReplicaId | None = None, to: ReplicaId | None = None) -> list[M]:
+    def said[M: Message](self, kind: type[M], by: ReplicaId | None = None, to: ReplicaId | None = None) -> list[M]:
         """Return the messages of one type that left, oldest first."""
         return [
             letter.message

@@ -25,8 +25,6 @@ Verbs, where rN is a member:
     status, logs            tell of each member where it stands; what it knows to be chosen
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Catching up: who is asked for what is missing, and when."""
 
-from __future__ import annotations
-
 import random
 
 from tests.consensus.conversation import FOUR, ONE, THREE, TWO

@@ -1,7 +1,5 @@
 """Members come and go: changes of membership as conversations, whatever the protocol."""
 
-from __future__ import annotations
-
 import pytest
 from tests.consensus.conversation import (
     FIVE,

@@ -1,7 +1,5 @@
 """Election: silence counted in ticks."""
 
-from __future__ import annotations
-
 import random
 
 from tests.consensus.conversation import ONE, TWO

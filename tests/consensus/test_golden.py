@@ -5,8 +5,6 @@ tests of etcd-io/raft are the model). Lines of verbs (see `script`) end with `--
 an empty line. With REWRITE_GOLDEN=1 in the environment the transcripts are written anew: read the difference.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The state of a leader: what waits shares a value, what bars the way, who was heard, who leads next."""
 
-from __future__ import annotations
-
 from tests.consensus.conversation import FIVE, FOUR, ONE, THREE, TWO, members, value
 
 from outlive import limits

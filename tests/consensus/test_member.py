@@ -1,7 +1,5 @@
 """What a replica does whatever the protocol: forwarding, catch-up, snapshots, read barriers, handing over."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Changes of membership: what is refused, with the reason, and what the others lead to."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """The messages of all protocols: their tags tell them apart, and their bounds hold."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 import msgspec

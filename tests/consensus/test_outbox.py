@@ -1,7 +1,5 @@
 """The outbox: what vouches for state waits for the disk; what a replica says to itself waits too."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

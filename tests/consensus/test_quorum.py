@@ -1,7 +1,5 @@
 """Quorum arithmetic against the definition it must satisfy."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """Read confirmation: one round serves all that waited when it began, and counts only words given in it."""
 
-from __future__ import annotations
-
 from tests.consensus.conversation import FIVE, FOUR, ONE, THREE, TWO
 
 from outlive.consensus.reads import Barrier, ReadConfirmation

@@ -4,8 +4,6 @@ Agreement and order are checked by the network at each delivery; here is added t
 anything delivered anywhere before they were asked for, and that after all troubles are over the group goes on.
 """
 
-from __future__ import annotations
-
 import random
 
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Which event loops the contracts are held on."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """What every consensus core must do, whatever its protocol, as conversations between members."""
 
-from __future__ import annotations
-
 from typing import cast
 
 import pytest

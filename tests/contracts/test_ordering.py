@@ -1,7 +1,5 @@
 """What every ordering engine must do, whatever it is made of."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Callable
 from functools import partial

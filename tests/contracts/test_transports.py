@@ -1,7 +1,5 @@
 """What every transport must do, whatever it is made of: over real sockets, on loopback, on either event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import random

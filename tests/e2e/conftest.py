@@ -1,7 +1,5 @@
 """Clusters as fixtures: always stopped, and their logs shown when a test fails."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from pathlib import Path
 

@@ -5,8 +5,6 @@ ended with the cluster, even what lost its parent: each process carries a mark i
 killed takes its clusters with it.
 """
 
-from __future__ import annotations
-
 import functools
 import http.client
 import itertools
@@ -21,7 +19,7 @@ import uuid
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 import psutil
@@ -44,8 +42,6 @@ LOG_LINES_SHOWN = 150
 MARK = "TEST_CLUSTER_MARK"
 GRACE = "OUTLIVE_SNAPSHOT_GRACE"
 """It is 0 unless a test sets it. Otherwise no test would write enough to meet a log that is cut."""
-
-T = TypeVar("T")
 
 
 class Answer(NamedTuple):
@@ -367,7 +363,7 @@ def kill(pid: int | None) -> None:
             os.kill(pid, signal.SIGKILL)
 
 
-def eventually(look: Callable[[], T | None], seconds_max: float, what: str, pause_seconds: float = 0.05) -> T:
+def eventually[T](look: Callable[[], T | None], seconds_max: float, what: str, pause_seconds: float = 0.05) -> T:
     """Poll until `look` returns something true, and return that. Raises TimeoutError naming `what`."""
     deadline = time.monotonic() + seconds_max
     for pause in itertools.chain((0.01, 0.02), itertools.repeat(pause_seconds)):

@@ -1,7 +1,5 @@
 """Services of earlier systems as they are: the K8ShMiR contract and the log of lines."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -9,8 +9,6 @@ took effect twice. Then the whole history, answers included, goes through the li
 The seed is printed; OUTLIVE_TEST_SEED sets it, and with it all choices made here (the timing stays the machine's).
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import random

@@ -1,7 +1,5 @@
 """Requests that no copy can execute, or that each answers otherwise, and the operator who sees to them."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What the service sees: place, agreed time and randomness with each request, the same on every replica."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

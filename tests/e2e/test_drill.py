@@ -1,7 +1,5 @@
 """Snapshots are tried before they stand for the log: of a service that is honest, strict, or draws by chance."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """What a majority lost, everything lost, and a long absence do to a cluster of real processes."""
 
-from __future__ import annotations
-
 import socket
 import struct
 import time

@@ -1,7 +1,5 @@
 """`outlive run --files`: a service with ids and times of its own loses replicas, and nothing that it answered."""
 
-from __future__ import annotations
-
 import json
 import os
 import select

@@ -1,7 +1,5 @@
 """Hangs that the time limit of a write does not explain."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

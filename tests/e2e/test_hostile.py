@@ -1,7 +1,5 @@
 """The whole table of bad input against a living cluster: each row is answered, and not one command enters the order."""
 
-from __future__ import annotations
-
 import socket
 import urllib.parse
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """An Idempotency-Key is answered once: the same bytes on every replica, also when the leader died in between."""
 
-from __future__ import annotations
-
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor

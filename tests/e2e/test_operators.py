@@ -1,7 +1,5 @@
 """What an operator does to a stopped run, a deploy or a rescue, changes nothing that was answered."""
 
-from __future__ import annotations
-
 import functools
 import json
 import shutil

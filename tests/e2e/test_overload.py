@@ -1,7 +1,5 @@
 """More writes than the service can take: they are refused at the door, and once there are fewer, all is as before."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections import Counter as Tally

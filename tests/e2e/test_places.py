@@ -1,7 +1,5 @@
 """A service that keeps its state in the directory it was started in, as most do: each copy has one of its own."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

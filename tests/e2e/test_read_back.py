@@ -1,7 +1,5 @@
 """Real copies restart from a snapshot that no drill has tried. What the service loses of it comes from the log."""
 
-from __future__ import annotations
-
 import json
 import re
 import sqlite3

@@ -1,7 +1,5 @@
 """`outlive run` and the commands beside it, as an operator meets them."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

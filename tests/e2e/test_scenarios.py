@@ -3,8 +3,6 @@
 Amounts differ, so that a lost or doubled message shows in the value, and no other message can make up for it.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """When a service counts as up, and when as ended: gunicorn, which forks a worker and replaces it unseen."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

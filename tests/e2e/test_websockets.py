@@ -1,7 +1,5 @@
 """Routes of mode pass carry a live application: WebSockets, and requests that come back through the front door."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

@@ -1,7 +1,5 @@
 """A client that knows one address, and writes there until it is told to stop."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 import time

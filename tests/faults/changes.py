@@ -5,8 +5,6 @@ to five and back, over members drawn at random, leaders among them. A refusal is
 made nor refused for good fails the run.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import subprocess

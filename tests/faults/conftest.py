@@ -1,7 +1,5 @@
 """A laboratory as a fixture: always taken down, and the replicas' logs shown when a test fails."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 What was acknowledged must be there; beyond it there may be the one commit that was under way, whole or not at all.
 """
 
-from __future__ import annotations
-
 import signal
 import socket
 import subprocess

@@ -5,8 +5,6 @@ opens in spite of the flip is written to and opened again, since a flip that the
 Each is examined in a process of its own, for damage may take LMDB to where no page is.
 """
 
-from __future__ import annotations
-
 import enum
 import itertools
 import multiprocessing

@@ -10,8 +10,6 @@ I7  progress after healing                `Load.wait_progress`, within PROGRESS_
 I8  no crash nobody meant                 the logs of all processes
 """
 
-from __future__ import annotations
-
 import itertools
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 The laboratory stands in for the container platform: what was killed is started again at once.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter as Tally
 

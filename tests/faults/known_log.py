@@ -5,8 +5,6 @@ sends one byte to the socket FD for each commit that has returned. The acknowled
 the calls that strace counts.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import socket

@@ -4,8 +4,6 @@ Nothing supervises them: what a test kills stays dead until the test starts it a
 outside, as in tests/e2e/harness.py, over the clients' node; so tests are to be `inside` it.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -10,8 +10,6 @@ Run as `python -m tests.faults.link`. Each line of standard input is a JSON obje
 each is answered by a line once it is in force. The end of input ends it. `Proxy` is its handle.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

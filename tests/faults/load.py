@@ -5,8 +5,6 @@ with it until answered, so that at the end there is no unknown outcome: a write 
 All amounts are positive, so each answer tells the write's own place in the order.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import threading

@@ -5,8 +5,6 @@ be answered; once it heals, writes must go on within ten election timeouts (I7).
 failure of the round: it proved nothing.
 """
 
-from __future__ import annotations
-
 import itertools
 import signal
 from collections.abc import Callable

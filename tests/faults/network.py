@@ -12,8 +12,6 @@ Everything bears the name of the process that made it: `Network.close` removes i
 run left behind goes when the next network is made.
 """
 
-from __future__ import annotations
-
 import ctypes
 import enum
 import itertools

@@ -3,8 +3,6 @@
 They send nothing twice unless it has a key, so what came of a write may stay unknown. The history says so.
 """
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 import sys

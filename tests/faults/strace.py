@@ -5,8 +5,6 @@ are counted for each thread on its own; a replica persists from one thread. stra
 (`--seccomp-bpf`) would be quicker, but with it a thread that is killed leaves its process hanging.
 """
 
-from __future__ import annotations
-
 PERSISTENCE = "write,pwrite64,pwritev,fdatasync,fsync,ftruncate,mkdir,rename,unlink"
 """The calls by which a store changes what a power cut leaves."""
 COMMIT = "pwrite64,pwritev,fdatasync,fsync"

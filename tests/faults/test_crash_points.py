@@ -1,7 +1,5 @@
 """A process killed at any of its persistence calls leaves what it acknowledged."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

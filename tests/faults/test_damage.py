@@ -1,7 +1,5 @@
 """What single flipped bits do to a stored log: never a wrong word."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The laboratory's own instruments: a fault that did nothing would prove everything."""
 
-from __future__ import annotations
-
 import socket
 import threading
 import time

@@ -1,7 +1,5 @@
 """Partitions of each kind, loss, slow links and a leader that sleeps: nothing is lost, and writes go on (I1 to I8)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Whoever executes a service by its files is cut off: until that heals it answers nobody, neither writes nor reads."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Callable, Iterator, Sequence

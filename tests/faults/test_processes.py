@@ -1,7 +1,5 @@
 """Replicas that are killed again and again, or run out of file descriptors, under load."""
 
-from __future__ import annotations
-
 import random
 import signal
 import socket

@@ -1,7 +1,5 @@
 """A service by its files runs short of room, or of what the kernel watches: it goes on, and nothing is lost."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Disks that fail, fill up, slow down or rot under a running replica: it ends rather than vouch for what it lost."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

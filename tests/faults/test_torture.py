@@ -1,7 +1,5 @@
 """The record of the torture: sums, the longest gap, and a table that hides no stage."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -10,8 +10,6 @@ holds sums, the longest gap and the seeds. The first round that breaks an invari
 not recorded. The record is docs/reliability.json, and its table in docs/reliability.md is written anew from it.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import platform

@@ -1,7 +1,5 @@
 """A service on a real socket, and a way to it through a door."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

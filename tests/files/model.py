@@ -7,8 +7,6 @@ The service's files are the tuple of all writes that took effect, in order. So a
 one, a lost write is missing from the tuple, and a write done twice is in it twice.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from outlive.files.entries import NOTHING, Entry, Lead, Name, Update

@@ -1,7 +1,5 @@
 """A service's directory and its image, which follows it."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -6,8 +6,6 @@
 Random schedules run, and what breaks is cut down to the steps that it takes.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 import time

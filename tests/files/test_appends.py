@@ -1,7 +1,5 @@
 """Of a file that is open for appending only the end is read, unless it may have changed elsewhere."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from io import FileIO

@@ -1,7 +1,5 @@
 """`outlive run --files` with what it can't replicate, or could stumble over: the rest is in `tests/faults`, as root."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

@@ -1,7 +1,5 @@
 """What a look finds makes the image like the service's files, whatever the service did since the last one."""
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import os

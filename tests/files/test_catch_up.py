@@ -1,7 +1,5 @@
 """A replica that the log no longer leads to gets a whole image."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

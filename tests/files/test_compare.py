@@ -1,6 +1,5 @@
-from __future__ import annotations
-
 import os
+import tempfile
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,7 +10,8 @@ PIECES = st.lists(st.sampled_from([b"\0" * BLOCK_BYTES, b"a" * BLOCK_BYTES, b"b"
 
 
 def opened(data: bytes) -> int:
-    descriptor = os.memfd_create("version")
+    descriptor, name = tempfile.mkstemp()
+    os.unlink(name)
     os.pwrite(descriptor, data, 0)
     return descriptor
 

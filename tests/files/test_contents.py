@@ -1,7 +1,5 @@
 """All of a directory, as changes that make the same of an empty one."""
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path

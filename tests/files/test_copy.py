@@ -1,7 +1,5 @@
 """A service with ids and times of its own outlives its machine: one replica executes it, the others have its files."""
 
-from __future__ import annotations
-
 import asyncio
 import filecmp
 import itertools

@@ -1,7 +1,5 @@
 """Clients wait at the door until somebody executes the service."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import cast
 

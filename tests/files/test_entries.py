@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 from tests.replica.parts import batch_of as requests
 from tests.replica.parts import command

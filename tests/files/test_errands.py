@@ -1,7 +1,5 @@
 """An operator moves the service's files out and in, and runs commands on them, while clients write."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """What is answered is told from the messages alone."""
 
-from __future__ import annotations
-
 import pytest
 
 from outlive import limits

@@ -1,7 +1,5 @@
 """Replicas on machines of their own, each with a directory of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 

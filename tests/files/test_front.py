@@ -1,7 +1,5 @@
 """Clients come in at any of several addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -1,7 +1,5 @@
 """Answers wait at the gate until they are let go."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import cast
 

@@ -1,7 +1,5 @@
 """Clients that speak HTTP keep their connection when another replica comes to execute the service."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The image holds what the log says, also after a crash at any moment."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

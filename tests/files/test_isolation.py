@@ -1,7 +1,5 @@
 """Without a majority, clients are told what is known of their requests."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

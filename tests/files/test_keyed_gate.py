@@ -1,7 +1,5 @@
 """A write with an `Idempotency-Key` comes to the service once, and its answer leaves like any other."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

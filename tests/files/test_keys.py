@@ -1,7 +1,5 @@
 """A write with an `Idempotency-Key` is executed once, whoever is lost, and a repeat gets the first answer."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

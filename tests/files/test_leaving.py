@@ -1,7 +1,5 @@
 """Replicas that end together stay for each other's clients."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The ends of messages are found, however the bytes come."""
 
-from __future__ import annotations
-
 import pytest
 
 from outlive.files.messages import Messages, Opaque

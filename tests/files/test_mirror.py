@@ -1,7 +1,5 @@
 """The image follows the log, and comes back from where it was stored."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import Iterable

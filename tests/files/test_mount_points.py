@@ -1,7 +1,5 @@
 """A path that leads to another directory than before."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

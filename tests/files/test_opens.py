@@ -1,7 +1,5 @@
 """A file that is opened is heard of, before anything is written to it."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What may be copied where, and what takes the place of an image."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

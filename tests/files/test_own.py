@@ -1,7 +1,5 @@
 """The user's own files: what comes of links, and what is refused."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

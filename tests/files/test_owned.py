@@ -1,7 +1,5 @@
 """The image is written whatever the rights of its files are, and nothing else is."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -1,7 +1,5 @@
 """A replica is ready only while the service comes up somewhere."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from typing import cast
@@ -39,7 +37,7 @@ async def test_a_gate_that_resets_leaves_no_error_behind() -> None:
     loop.set_exception_handler(lambda loop, context: unheard.append(context))
 
     def turn_away(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        loop.call_later(0.005, reset, cast("asyncio.Transport", writer.transport))
+        loop.call_later(0.005, lambda: reset(cast("asyncio.Transport", writer.transport)))  # a dropped writer closes
 
     async with await asyncio.start_server(turn_away, "127.0.0.1", port := free_port()):
         with pytest.MonkeyPatch.context() as patch:  # it takes the error only if it is collected first

@@ -1,7 +1,5 @@
 """Who executes, and which changes count."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,8 +1,7 @@
 """Databases with a write-ahead log: their images open, and hold what they held at that instant."""
 
-from __future__ import annotations
-
 import contextlib
+import itertools
 import os
 import random
 import shutil
@@ -124,6 +123,16 @@ def test_the_image_holds_what_was_committed(seed: int, make: Make, tmp_path: Pat
         users.close()
 
 
+def remove_salts(database: Path, first: int) -> None:
+    """Leave the committed frames from `first` on as SQLite 3.40 does. Services have it, whichever this Python has."""
+    with open(f"{database}-wal", "r+b", buffering=0) as log:
+        size = FRAME.size + HEADER.unpack(log.read(HEADER.size))[2]
+        for at in itertools.count(HEADER.size + first * size, size):
+            os.pwrite(log.fileno(), bytes(16), at + 8)
+            if FRAME.unpack(os.pread(log.fileno(), FRAME.size, at))[1]:
+                return
+
+
 @pytest.mark.parametrize("seen", [True, False])
 @pytest.mark.parametrize("checked", [True, False])
 @pytest.mark.usefixtures("in_this_process")
@@ -137,10 +146,12 @@ def test_frames_committed_without_salts_reach_the_database(
         for _ in range(2):
             database.execute("INSERT INTO notes VALUES ('before')")
             pair.look()
+        frames = (pair.root / "notes.db-wal").stat().st_size // (FRAME.size + 4096)
         database.executescript("BEGIN; SAVEPOINT import")
         database.executemany("INSERT INTO bulk VALUES (?)", ((draw.randbytes(100).hex(),) for _ in range(12_000)))
         for step in ("ROLLBACK TO import", "RELEASE import", "INSERT INTO notes VALUES ('failed')", "COMMIT"):
             database.execute(step)
+        remove_salts(pair.root / "notes.db", frames)
         for step in ("INSERT INTO notes VALUES ('after')", "PRAGMA wal_checkpoint", "INSERT INTO bulk VALUES (1)"):
             if seen:
                 pair.look()

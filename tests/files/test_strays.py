@@ -1,7 +1,5 @@
 """Which of the files that a process writes the other replicas do not get, and which of its addresses lead past us."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """A replica whose files are not those of the others is found, and no other is."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

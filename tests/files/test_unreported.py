@@ -1,7 +1,5 @@
 """Writes that inotify does not report are found by the next look all the same."""
 
-from __future__ import annotations
-
 import mmap
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Three replicas of a service by its files, in one process; the service and what it writes are real."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """What the tests of this room share: a replica that records, and a client that sends exact bytes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, NamedTuple

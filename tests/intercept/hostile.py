@@ -5,8 +5,6 @@ closes the connection, and nothing is proposed. The table knows no server, so it
 tells what came back.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Every row of the table of bad input, over a real socket: the right answer, framed, closing, and nothing proposed."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

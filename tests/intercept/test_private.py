@@ -1,7 +1,5 @@
 """Private paths that are written oddly. `test_front` has the disguises of requests."""
 
-from __future__ import annotations
-
 import pytest
 
 from outlive.intercept.policy import Mode, Route

@@ -1,7 +1,5 @@
 """A WebSocket through the front door: who gets one, what it carries, and how it ends."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket
@@ -66,7 +64,7 @@ class Service:
                 while data := await reader.read(1 << 16):
                     writer.write(data)
                     await writer.drain()
-        except (ConnectionError, asyncio.IncompleteReadError):
+        except ConnectionError, asyncio.IncompleteReadError:
             writer.transport.abort()
         finally:
             self.writers.discard(writer)

@@ -1,7 +1,5 @@
 """Images and one cluster for all tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """A real Kubernetes, and releases of the chart on it. See README.md beside this."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Iterator

@@ -1,9 +1,8 @@
 """The images of the tests, built without a registry of images: `python -m tests.kubernetes.images`.
 
-Debian's is made from its packages. The others are built from the Containerfiles that ship.
+The bases are made here: Debian's packages with conda-forge's Python in /usr/local, and this machine's Node.
+The others are built from the Containerfiles that ship.
 """
-
-from __future__ import annotations
 
 import os
 import shutil
@@ -20,16 +19,14 @@ from outlive import __version__
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 HOME = CACHE / "outlive-tests"
-BASE, PAUSE, POCKETBASE, SERVICES = (f"localhost/{name}:1" for name in ("debian", "pause", "pocketbase", "services"))
+PYTHON, NODE = "localhost/python:3.15", "localhost/node:26"
+DEBIAN, PAUSE, POCKETBASE, SERVICES = (f"localhost/{name}:1" for name in ("debian", "pause", "pocketbase", "services"))
 OUTLIVE, COUNTER = (f"localhost/{name}:{__version__}" for name in ("outlive", "counter"))
 TOOLS = ("podman", "podman-compose", "runc", "netavark", "aardvark-dns", "iptables", "catatonit", "mmdebstrap")
 CLUSTER = ("kubernetes", "containerd", "containernetworking-plugins", "nft", "ip", "openssl")
 SETTINGS = (f"CONTAINERS_CONF={HERE / 'containers.conf'}", f"CONTAINERS_STORAGE_CONF={HOME / 'storage.conf'}")
 """For `env`: podman keeps nothing among the machine's own images."""
-LENT = {
-    "/etc/pip.conf": "/etc/pip.conf",
-    "/etc/ssl/certs/ca-certificates.crt": "/usr/local/share/ca-certificates/a.crt",
-}
+LENT = ("/etc/pip.conf", "/etc/ssl/certs/ca-certificates.crt")
 """A build reaches the registries of packages as this machine does."""
 
 
@@ -38,10 +35,9 @@ def podman(*words: object, text: str = "") -> str:
 
 
 def build(name: str, file: Path, context: Path) -> None:
-    lent = [f"--volume={source}:{to}:ro" for source, to in LENT.items() if os.path.exists(source)]
-    podman(
-        "build", "--network=host", "--pull-never", f"--build-arg=BASE={BASE}", *lent, "-f", file, "-t", name, context
-    )
+    lent = [f"--volume={path}:{path}:ro" for path in LENT if os.path.exists(path)]
+    bases = f"--build-arg=BASE={PYTHON}", f"--build-arg=NODE={NODE}"
+    podman("build", "--network=host", "--pull-never", *bases, *lent, "-f", file, "-t", name, context)
 
 
 def build_of(name: str, base: str, files: dict[str, Path], last_line: str = "") -> None:
@@ -54,12 +50,17 @@ def build_of(name: str, base: str, files: dict[str, Path], last_line: str = "") 
         build(name, Path(context, "Containerfile"), Path(context))
 
 
-def build_debian() -> None:
-    if not podman("images", "--quiet", f"--filter=reference={BASE}"):
+def build_python() -> None:
+    if podman("images", "--quiet", f"--filter=reference={PYTHON}"):
+        return
+    with tempfile.TemporaryDirectory() as work:
         slim = [f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "locale", "man")]
-        run("mmdebstrap", "--variant=apt", "--dpkgopt=force-unsafe-io", *slim, "bookworm", str(HOME / "debian.tar"))
-        podman("import", HOME / "debian.tar", BASE)
-        (HOME / "debian.tar").unlink()
+        run("mmdebstrap", "--variant=apt", "--dpkgopt=force-unsafe-io", *slim, "bookworm", f"{work}/debian.tar")
+        podman("import", f"{work}/debian.tar", DEBIAN)
+        where = f"--prefix={work}/local", "--relocate-prefix=/usr/local"
+        run("micromamba", "create", "--quiet", "--yes", *where, "--channel=conda-forge", "python=3.15", "pip")
+        Path(work, "Containerfile").write_text(f"FROM {DEBIAN}\nCOPY local /usr/local\n")
+        build(PYTHON, Path(work, "Containerfile"), Path(work))
 
 
 def build_all() -> None:
@@ -69,7 +70,8 @@ def build_all() -> None:
         f'driver = "overlay"\ngraphroot = "{HOME}/podman"\nrunroot = "/run/outlive-tests/{zlib.crc32(bytes(HOME))}"\n'
     )
     (HOME / "storage.conf").write_text(f"[storage]\n{store}")
-    build_debian()
+    build_python()
+    build_of(NODE, "scratch", {"usr/local/bin/node": Path(run("node", "--print", "process.execPath").strip())})
     build(OUTLIVE, ROOT / "deploy" / "Containerfile", ROOT)
     build(COUNTER, ROOT / "apps" / "counter" / "Containerfile", ROOT / "apps" / "counter")
     build_of(SERVICES, COUNTER, {"app/k8shmir.js": HERE / "apps" / "k8shmir.js", "app/node_modules": node_modules()})

@@ -1,7 +1,5 @@
 """The Helm chart on a real cluster. The last test destroys a node."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import time

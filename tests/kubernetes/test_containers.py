@@ -1,7 +1,5 @@
 """The Compose file and the chat's image under podman, in a network namespace that stands for the host."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,8 +3,6 @@
 They run no systemd, which would take the machine over. `Server.start` executes a unit's lines as systemd would.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

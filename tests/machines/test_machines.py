@@ -1,7 +1,5 @@
 """Three servers, set up by `outlive machines init` alone."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

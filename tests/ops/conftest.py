@@ -1,7 +1,5 @@
 """A home of its own for every test, the command line as a function, and real runs that are ended with the test."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections.abc import Callable, Iterator, Sequence

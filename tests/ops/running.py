@@ -1,7 +1,5 @@
 """One `outlive run` in a process of its own, as the tests of this room see it from outside."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -1,7 +1,5 @@
 """The admin listener's pages: codes for probes, status for people, metrics for Prometheus."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which version of a service may take over the data of a run, and what becomes of that data."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from pathlib import Path

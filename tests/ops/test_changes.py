@@ -1,7 +1,5 @@
 """Members of a run that come and go, over real replicas and their admin listeners in one event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Asking an admin listener that answers, refuses, talks nonsense, or is not there."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What settings become: founders, drivers, and who may be met in the clear."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The admin listener of a run, over a socket: what it answers, and whom it refuses."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Callable

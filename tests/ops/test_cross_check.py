@@ -1,7 +1,5 @@
 """When a run has the last version cross-checked, and what it leaves for the sidecars."""
 
-from __future__ import annotations
-
 import errno
 import sys
 from contextlib import closing

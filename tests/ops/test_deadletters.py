@@ -1,7 +1,5 @@
 """Dead letters at a sidecar's admin listener, over a real replica that is alone: what is told, and what is done."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from base64 import b64decode

@@ -1,7 +1,5 @@
 """What `outlive deadletter` prints where; tests/e2e/test_deadletters.py has it ask a real run."""
 
-from __future__ import annotations
-
 import json
 import threading
 from base64 import b64encode

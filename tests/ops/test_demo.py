@@ -1,7 +1,5 @@
 """The demo holds what it claims, and says so by its exit code."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`outlive doctor` says which way fits a service: these are real ones, which it loses again and again."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The process of a drill: what the stand-in is told, whom it stands back behind, and that it leaves nothing running."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """`outlive files` and `outlive exec`, as an operator types them beside a run."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import pty
@@ -67,18 +65,18 @@ def test_a_command_runs_as_the_service_does(cluster: Cluster) -> None:
 def test_a_command_has_the_terminal_of_its_caller(cluster: Cluster) -> None:
     """Ctrl-C reaches it, too."""
     ask = "import getpass, time; print(getpass.getpass('secret? ')[::-1], flush=True); time.sleep(100)"
-    pid, terminal = pty.fork()
-    if not pid:
-        os.execv(sys.executable, words(cluster, "exec", "--", sys.executable, "-c", ask))
+    terminal, its_end = pty.openpty()
+    command = ["setsid", "--ctty", *words(cluster, "exec", "--", sys.executable, "-c", ask)]
+    caller = subprocess.Popen(command, stdin=its_end, stdout=its_end, stderr=its_end)
+    os.close(its_end)
     shown = b""
     for expected, typed in ((b"secret? ", b"drowssap\n"), (b"password", b"\x03")):
         while expected not in shown:
             shown += os.read(terminal, 1000)
         os.write(terminal, typed)
     assert b"drowssap" not in shown
-    _, status = os.waitpid(pid, 0)
+    assert caller.wait() == 128 + signal.SIGINT
     os.close(terminal)
-    assert os.waitstatus_to_exitcode(status) == 128 + signal.SIGINT
 
 
 def test_a_command_ends_with_its_caller(cluster: Cluster) -> None:

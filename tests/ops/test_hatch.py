@@ -1,7 +1,5 @@
 """Errands reach a replica by a Unix socket, and only from who runs it."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -1,7 +1,5 @@
 """`wait` and `doctor` on one machine. With hosts, they are in hosts/test_serve.py."""
 
-from __future__ import annotations
-
 import json
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Where a service finds its files. The settings of a whole run are in test_supervisor.py."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Members at a sidecar's admin listener, over real replicas: what is told, what is changed, and what is refused."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any

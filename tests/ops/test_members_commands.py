@@ -1,7 +1,5 @@
 """`outlive members` on a real run while clients write: who comes, who goes, and who must not."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Callable, Iterator

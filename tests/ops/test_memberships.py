@@ -1,7 +1,5 @@
 """A cluster's membership by way of its supervisor, or of any one sidecar."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What a process finds at a path, once it has mounts of its own."""
 
-from __future__ import annotations
-
 import functools
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Lines of replicas: cut, kept, followed, made readable; all of it bounded."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Who listens where, and what happens when somebody does already."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import socket

@@ -1,7 +1,5 @@
 """A child whose parent ends gets the signal it asked for, however the parent ended."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Rate and time left, from samples."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.replica import alone

@@ -1,7 +1,5 @@
 """What of a user's project copies of a service find, and what is refused."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

@@ -1,7 +1,5 @@
 """Where the copies of a run start, by what the check finds and what the operator trusts."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import shutil
@@ -269,7 +267,7 @@ def test_no_bad_read_has_a_deploy_go_on_from_an_older_snapshot(
         reads = bad_read
         try:
             Admission(left.directory).admit(left.cluster, Version(["two"], {}))
-        except (StorageBroken, IdentityRefused):
+        except StorageBroken, IdentityRefused:
             assert sum(one.slot == 3 for replica in left.replicas for one in replica.held()) >= 2
             continue
         assert [(replica.log_start(), replica.held()[0].slot) for replica in left.replicas] == [(3, 3)] * 3

@@ -1,7 +1,5 @@
 """The data directory of a run: one holder, one cluster, one size."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from pathlib import Path

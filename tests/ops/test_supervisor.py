@@ -1,7 +1,5 @@
 """A whole run with real processes: what `outlive run` keeps alive, and how it ends. See also tests/e2e/test_run.py."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

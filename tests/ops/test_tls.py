@@ -1,7 +1,5 @@
 """A cluster's certificates, as they are made and as OpenSSL sees them (tests/transport/test_tls.py)."""
 
-from __future__ import annotations
-
 import datetime
 import stat
 from pathlib import Path

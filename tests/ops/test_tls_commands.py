@@ -1,7 +1,5 @@
 """`outlive tls`: certificates that a mesh takes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A run that is tried and thrown away: it serves, loses what it is told to, and ends; or says why it did not start."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What counts as another version of a service, and how many requests that would bring into question."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Tables, prefixes and notes, on a terminal and elsewhere."""
 
-from __future__ import annotations
-
 import io
 import os
 import time

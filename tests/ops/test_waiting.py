@@ -1,7 +1,5 @@
 """Clients who come while no replica is ready: they are taken by the first that is, or refused in the end."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Writers acknowledge each write once, whatever the cluster answers on the way."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer

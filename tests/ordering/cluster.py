@@ -3,8 +3,6 @@
 Some of their peers may be played by the test.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Mapping

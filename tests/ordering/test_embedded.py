@@ -1,7 +1,5 @@
 """The driver: a replica of its own between two peers played by the test, and whole clusters."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import threading

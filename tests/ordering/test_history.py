@@ -1,7 +1,5 @@
 """The chosen log as it is read: from memory or from the store, from any point behind its base."""
 
-from __future__ import annotations
-
 import pytest
 from tests.ordering.cluster import batch
 

@@ -1,7 +1,5 @@
 """The persistence thread: what waits is committed together, in order; after a failure nothing is."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Sequence

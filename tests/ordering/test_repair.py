@@ -1,7 +1,5 @@
 """Repair of damaged logs from peers: real stores with flipped bits, real replicas and some played by the test."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from collections.abc import AsyncIterator, Mapping

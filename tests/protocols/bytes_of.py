@@ -1,7 +1,5 @@
 """Requests and responses, good and nearly good, for the properties that must hold of any bytes at all."""
 
-from __future__ import annotations
-
 from hypothesis import settings
 from hypothesis import strategies as st
 

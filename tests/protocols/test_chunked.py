@@ -1,7 +1,5 @@
 """The coding as it arrives in pieces; what it refuses is in the table of hostile bytes (tests/intercept/hostile.py)."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Which request is a repeat of which."""
 
-from __future__ import annotations
-
 import pytest
 from tests.protocols.test_canonical import parsed
 

@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import h11
 import pytest
 from hypothesis import example, given

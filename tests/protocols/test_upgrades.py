@@ -1,7 +1,5 @@
 """The opening handshake of WebSocket: what is one, what the service gets, and which 101 is believed."""
 
-from __future__ import annotations
-
 import pytest
 
 from outlive.protocols.canonical import canonical_call

@@ -1,7 +1,5 @@
 """One copy under recovery, beside peers that answer as it does."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,7 +1,5 @@
 """Whole copies with snapshots: services on real sockets, snapshots in real files, messages by call."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -4,8 +4,6 @@ What the `Crowd` judges holds here too: what a client was told about a command, 
 all that anybody is ever told about it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -5,8 +5,6 @@ was ever given, and that is all it goes by: the first answer that left is the on
 and a majority of the voters gave it.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 import tempfile

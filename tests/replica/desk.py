@@ -1,7 +1,5 @@
 """An answer desk with all that stands behind it, and how to wait for its replies."""
 
-from __future__ import annotations
-
 import asyncio
 
 import msgspec

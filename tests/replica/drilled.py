@@ -1,7 +1,5 @@
 """A small service with an export, and a drill of it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable

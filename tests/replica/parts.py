@@ -1,7 +1,5 @@
 """What the tests of this room share: an order in memory, and a small HTTP service on a real socket."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import functools
@@ -391,7 +389,7 @@ class Process:
 async def _read(reader: asyncio.StreamReader) -> Request | None:
     try:
         head = (await reader.readuntil(b"\r\n\r\n")).decode()
-    except (asyncio.IncompleteReadError, ConnectionError):
+    except asyncio.IncompleteReadError, ConnectionError:
         return None
     line, *lines = head.strip().split("\r\n")
     fields = {name.lower(): value.strip() for name, _, value in (one.partition(":") for one in lines)}

@@ -1,7 +1,5 @@
 """Who would wait too long: told by the time that commands took, as long as there were more of them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

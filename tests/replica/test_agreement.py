@@ -1,7 +1,5 @@
 """Answers by majority: what leaves, who has to leave, and that an answer which left never changes."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator
 from functools import partial

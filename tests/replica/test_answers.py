@@ -1,7 +1,5 @@
 """Digests of answers: equal where answers mean the same, and telling which part differs where they don't."""
 
-from __future__ import annotations
-
 import itertools
 from types import SimpleNamespace
 

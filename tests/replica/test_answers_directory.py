@@ -1,7 +1,5 @@
 """What a rescue keeps of a stopped replica's answers."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The delivery loop: index order, exactly once, the agreed facts of a delivery, and stops at what is unclear."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

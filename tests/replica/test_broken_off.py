@@ -1,7 +1,5 @@
 """A 502 whose cause has passed: a replay executes what had begun to succeed, and leaves out the rest."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What counts as an answer when its connection ends: by a reset during a large request, or since the answer says so."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import socket

@@ -1,7 +1,5 @@
 """Checkpoints: at places told by the log, between two commands, of a service that is left alone meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import itertools

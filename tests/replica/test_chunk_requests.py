@@ -1,7 +1,5 @@
 """Who is asked for which chunk: everything once, whoever is slow, lies or lacks what others have."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

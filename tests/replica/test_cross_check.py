@@ -1,7 +1,5 @@
 """What the cross-check finds of services whose exports are whole, forget data or a counter, or that tell the time."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

@@ -1,7 +1,5 @@
 """The answer desk: every call is answered once, and what a refusal says is true (P6)."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """The answer desk and Idempotency-Key: a request is executed once, and each retry gets its answer."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import msgspec

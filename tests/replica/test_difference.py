@@ -1,7 +1,5 @@
 """Where states differ, told by what they are; and that equal ones do not, in whatever bytes they come."""
 
-from __future__ import annotations
-
 import json
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """The directory driver: real directories give their state, and get it back."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

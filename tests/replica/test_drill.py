@@ -1,7 +1,5 @@
 """When a drill takes place and at whom, and what follows from what it finds."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import time

@@ -1,7 +1,5 @@
 """What a drill finds of services that are honest, that draw by chance, that forget, or that don't take their state."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random

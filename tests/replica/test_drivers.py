@@ -1,7 +1,5 @@
 """State drivers: real services and programs give their state, and get it back."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

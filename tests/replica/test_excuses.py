@@ -1,7 +1,5 @@
 """What copies are still held to where commands are excused."""
 
-from __future__ import annotations
-
 from tests.replica.crowd import Crowd
 from tests.replica.three import ONE, THREE, TWO, answer
 

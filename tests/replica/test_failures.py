@@ -1,7 +1,5 @@
 """What follows from a reset of the connection. The other verdicts show in the rebuilds of `test_recovery`."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import socket

@@ -1,7 +1,5 @@
 """When a sample read is taken for the cause of the service's ends."""
 
-from __future__ import annotations
-
 from outlive import limits
 from outlive.replica.fatal_reads import SOON_SECONDS, FatalReads
 

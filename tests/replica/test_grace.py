@@ -1,7 +1,5 @@
 """The grace period: it begins once for each version, and ends by commands or by bytes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from outlive import limits

@@ -1,7 +1,5 @@
 """From where to where writes are refused, and what copies execute anew once they are not."""
 
-from __future__ import annotations
-
 from tests.replica.parts import command
 
 from outlive.replica.halts import Halts, Ruling

@@ -1,7 +1,5 @@
 """Signs of life: what a living service gives, a stopped one does not, and nobody is asked for twice."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -184,8 +182,9 @@ async def test_a_service_that_was_never_idle_can_hang_too(monkeypatch: pytest.Mo
             await until(lambda: heartbeat.alive_at > came_up)  # on a busy machine, the first sign may come too late
             hangs = True
             await until(lambda: heartbeat.silent)
-    for writer in taken:
-        await cut(writer)
+        for writer in taken:
+            await cut(writer)
+        server.abort_clients()  # or it would wait for one that came just now
 
 
 async def test_a_new_service_is_asked_at_once(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,7 +1,5 @@
 """Copies whose answers were all taken as agreed, and whose histories differ all the same."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

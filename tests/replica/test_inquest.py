@@ -1,7 +1,5 @@
 """The inquest: the one command that a service does not outlive is named, and none is when something else ends it."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The ledger on disk: what a process that is killed leaves to the next one, and what a power cut may take."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A command that ends the sidecar with its service is suspected by the next sidecar, and reported by the one after."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

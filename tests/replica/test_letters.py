@@ -1,7 +1,5 @@
 """Dead letters: what the operator finds, and what the sender of a command is told that was set aside."""
 
-from __future__ import annotations
-
 import json
 import re
 

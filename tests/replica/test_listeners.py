@@ -1,7 +1,5 @@
 """Who of a service's processes listens, and how their end is learnt."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """A 5xx of a service that may still be loading is not told to anybody."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -1,7 +1,5 @@
 """What a copy is told that has to be rebuilt, and how it tells the others that it can't be kept the same."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a sidecar tells the next one: it arrives, and no fault of the disk ends either of them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """A wrong read counts against a version of the service and its snapshots, until the operator ignores it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

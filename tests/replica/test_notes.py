@@ -1,7 +1,5 @@
 """The log read ahead: notes for the replicas, and who votes at which index."""
 
-from __future__ import annotations
-
 import pytest
 from tests.replica.parts import ALONE, MemoryOrdering, batch_of, command, until
 

@@ -1,7 +1,5 @@
 """Which commands a replay leaves out."""
 
-from __future__ import annotations
-
 import pytest
 from tests.replica.three import answer
 

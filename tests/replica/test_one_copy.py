@@ -1,7 +1,5 @@
 """Which copy answers reads while writes are refused."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The marker that keeps a replica with another log away."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

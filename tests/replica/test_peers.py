@@ -1,7 +1,5 @@
 """What a peer told: refused if it makes no sense, and of no use once it is agreed or found wrong."""
 
-from __future__ import annotations
-
 import pytest
 from structlog.testing import capture_logs
 from tests.replica.crowd import Crowd, answer

@@ -1,7 +1,5 @@
 """The directories of a copy: as at a first start each time, unless the service keeps its own state."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """All processes of a service, wherever they went, by either way to know them."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

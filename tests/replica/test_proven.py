@@ -1,7 +1,5 @@
 """Which of the snapshots that peers offer counts as proven, and which one is fetched."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Whether a majority answers: asked for again and again, since nobody tells of its end."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

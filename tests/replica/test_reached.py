@@ -1,7 +1,5 @@
 """What a replica remembers of the log that its `contract` service got."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

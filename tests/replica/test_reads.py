@@ -1,7 +1,5 @@
 """Calls off the log: after their barrier, not before what the client has seen, and never across a write in contract."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import AsyncIterator

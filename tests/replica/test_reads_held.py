@@ -1,7 +1,5 @@
 """Reads whose answer waits until a majority has answered the writes as this copy did."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest

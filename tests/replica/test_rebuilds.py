@@ -1,7 +1,5 @@
 """A copy that differs is rebuilt, gets time to load, and is given up when neither helps."""
 
-from __future__ import annotations
-
 from itertools import pairwise, product
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What a replica knew by itself is not mixed up with what its ledger has taken from peers since."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.replica.alone import Copy

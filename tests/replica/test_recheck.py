@@ -1,7 +1,5 @@
 """A copy that is outvoted gets an early start first, which shows whether the snapshots are why."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path

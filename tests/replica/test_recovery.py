@@ -1,7 +1,5 @@
 """Recovery: a service that dies, hangs or answers nonsense is rebuilt from the log, or its answer settled."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import AsyncIterator, Callable

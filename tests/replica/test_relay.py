@@ -1,7 +1,5 @@
 """Two connections joined: bytes both ways, no faster than they are read, and one end for both."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

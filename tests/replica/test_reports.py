@@ -1,7 +1,5 @@
 """What reports add up to, and their file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Restoring: a copy begins with the newest snapshot that can be read, and with the log behind it."""
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import sys

@@ -1,7 +1,5 @@
 """Restoring a `contract` service, which goes on from its own state where it may."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Restoring a snapshot that another version took."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """After an operator had writes go on, copies that execute the log anew have to agree on what they answer now."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

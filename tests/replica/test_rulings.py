@@ -1,7 +1,5 @@
 """Commands that can't be executed are set aside by all copies, and none that may have been answered ever is."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Which reads become samples, and when an answer counts as another one."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The service's process: real children, killed and restarted."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

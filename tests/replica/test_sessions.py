@@ -1,7 +1,5 @@
 """The session table: nothing twice, bounds counted in positions and keys, and the same table at every replica."""
 
-from __future__ import annotations
-
 from collections import deque
 
 import pytest

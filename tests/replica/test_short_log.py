@@ -1,7 +1,5 @@
 """A disk was set back unnoticed, so the log lacks a command that a peer knows to be answered."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A stand-in gets to the end of its log as a living copy would, or is given up."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 

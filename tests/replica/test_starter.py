@@ -1,7 +1,5 @@
 """State `contract`: a service that keeps its own state, and tells how far it got."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Other programs that listen on the port of a service."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

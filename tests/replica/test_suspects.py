@@ -1,7 +1,5 @@
 """A copy tries a command at which it has failed, and reports only what it knows of it."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

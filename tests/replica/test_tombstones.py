@@ -1,7 +1,5 @@
 """Tombstones of keys: the last so many, at a few bytes each, forgotten at the same place by every replica."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """State transfer: copies in one process, over a channel that loses, repeats, delays and spoils what it likes."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import functools

@@ -1,7 +1,5 @@
 """Trimming: behind the older of two snapshots, and behind those of members that are heard."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A process group ends with its sidecar, and never sees that hang up."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Asking a service to go on in WebSocket: it says yes, no, nonsense or nothing."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import cast

@@ -1,7 +1,5 @@
 """Calls to services that behave, and to those that do not."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import socket

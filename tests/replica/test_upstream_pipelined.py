@@ -1,7 +1,5 @@
 """Several calls to the service on one connection."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

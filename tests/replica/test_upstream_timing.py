@@ -1,7 +1,5 @@
 """How long calls have waited, and what else kept the service busy meanwhile."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

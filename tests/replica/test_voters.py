@@ -1,7 +1,5 @@
 """An agreed answer outlasts changes of the voters."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

@@ -1,7 +1,5 @@
 """That a copy differs is remembered across restarts, whatever the disk does."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Three replicas' views of one log and of each other, without services: a test says what each of them answered."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from pathlib import Path

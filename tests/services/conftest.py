@@ -1,7 +1,5 @@
 """Clusters of services as a fixture: always stopped, and their logs shown when a test fails."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Real services as their users have them: a project directory, a command line, clients that write all the while."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import re
@@ -236,7 +234,7 @@ def ensure(*tools: str) -> None:
 
 def node_modules() -> Path:
     """Return the packages of apps/node, installed anew when their lock file has changed."""
-    ensure("node", "npm")
+    ensure("node")
     installed = APPS / "node" / "node_modules"
     record, lock = installed / ".package-lock.json", APPS / "node" / "package-lock.json"
     with lock.open() as held:

@@ -6,8 +6,6 @@ a write. In the end the service is started by itself on what each replica has: a
 write that was answered.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

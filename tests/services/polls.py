@@ -1,7 +1,5 @@
 """Django's admin as its tutorial leaves it, and a browser for it."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Services that nobody here wrote, or that know nothing of Outlive, with their own clients, for `losses`."""
 
-from __future__ import annotations
-
 import glob
 import itertools
 import json

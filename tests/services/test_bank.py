@@ -1,7 +1,5 @@
 """FastAPI on uvicorn: exceptions in handlers, a slow restore, a service that hangs."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Operators of real services move files and run commands while clients write, and while whoever executes is lost."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The standard library's `http.server`: a handler that raises closes the connection and gives no answer."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Real services lose whoever executes them, and nothing that they answered."""
 
-from __future__ import annotations
-
 import pytest
 from tests.services.harness import Services
 from tests.services.losses import outlast

@@ -1,7 +1,5 @@
 """Chance in a service: in what it answers, and in what it only stores. And a copy that differs from the others."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

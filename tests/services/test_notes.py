@@ -1,7 +1,5 @@
 """Express with its default limits, and json-server as its README starts it."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """PocketBase in its default start: a superuser logs in and adds records, while replicas die."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Django's admin as its tutorial leaves it: log in, add questions, while replicas die."""
 
-from __future__ import annotations
-
 import sqlite3
 import sys
 

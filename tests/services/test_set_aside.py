@@ -1,7 +1,5 @@
 """A request that ends its service, and one that takes too long: one gap for everybody else, once, and no way back."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Copies that can't give an old answer again: it had failed for a moment, or they hold something else."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

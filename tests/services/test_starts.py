@@ -1,7 +1,5 @@
 """Services that listen before they are ready, and one that replaces the process that held its state."""
 
-from __future__ import annotations
-
 import json
 import signal
 import sys

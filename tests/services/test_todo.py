@@ -1,7 +1,5 @@
 """FastAPI with SQLite and `uuid4()`, in its default start: it is told its port, and has a place of its own."""
 
-from __future__ import annotations
-
 import json
 import sys
 

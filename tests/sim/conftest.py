@@ -1,7 +1,5 @@
 """Ends the clusters that a test has made."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

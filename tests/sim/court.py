@@ -1,7 +1,5 @@
 """A judge, and what a test lets happen before it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 import pytest

@@ -1,7 +1,5 @@
 """The operator: one task at a time, until it is certain what became of it."""
 
-from __future__ import annotations
-
 from tests.sim.worlds import PEACE, Cluster, swarm
 
 from outlive.sim.admin import MEMBERS_MAX

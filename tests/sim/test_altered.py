@@ -1,7 +1,5 @@
 """What is altered is as it was afterwards, whatever happens."""
 
-from __future__ import annotations
-
 import pytest
 
 from outlive import limits

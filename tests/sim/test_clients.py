@@ -1,7 +1,5 @@
 """What a client does with answers, refusals and silence."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable, Iterator

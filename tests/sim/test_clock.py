@@ -1,7 +1,5 @@
 """Virtual time: order, ties, and the transcript's hash."""
 
-from __future__ import annotations
-
 import pytest
 
 from outlive.sim.clock import NOTES_KEPT, TICK, Clock, Transcript

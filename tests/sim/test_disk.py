@@ -1,7 +1,5 @@
 """What survives: transactions are whole or gone, in order."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

@@ -1,7 +1,5 @@
 """Each invariant of the judge, broken by hand. `planted` breaks them by broken cores, drivers and applications."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """The cores by name."""
 
-from __future__ import annotations
-
 from outlive.registry import CORES, MESSAGES, resolve
 from outlive.sim.kits import KITS
 

@@ -1,7 +1,5 @@
 """asyncio on virtual time: what shipped code asks of a loop, and how a process stops, goes on and dies."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Lives, deaths, pauses and doors of machines."""
 
-from __future__ import annotations
-
 from tests.sim.worlds import PEACE, Cluster
 
 from outlive.consensus.paxos.messages import PaxosMessage, Preempted

@@ -1,7 +1,5 @@
 """A failing scenario becomes smaller and fails the same way."""
 
-from __future__ import annotations
-
 from outlive.sim.minimise import RUNS_MAX, invariant, minimise
 from outlive.sim.scenario import Scenario
 from outlive.sim.swarm import Fault, draw

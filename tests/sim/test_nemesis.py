@@ -1,7 +1,5 @@
 """What the nemesis does to a cluster, fault by fault, and that it stops."""
 
-from __future__ import annotations
-
 import pytest
 from tests.sim.worlds import PEACE, Cluster, swarm
 

@@ -1,7 +1,5 @@
 """Each fault of the network on its own."""
 
-from __future__ import annotations
-
 import random
 
 from outlive.sim.clock import TICK, Clock

@@ -1,7 +1,5 @@
 """What a power cut leaves of a replica's answers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from outlive.sim.power import LEDGER, Power

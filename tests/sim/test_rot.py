@@ -1,7 +1,5 @@
 """What happens to disks, and that the cluster bears it."""
 
-from __future__ import annotations
-
 import pytest
 from tests.sim.worlds import PEACE, Cluster, swarm
 

@@ -1,7 +1,5 @@
 """Records of what was ever durable."""
 
-from __future__ import annotations
-
 from tests.sim.court import B1, X, Y
 
 from outlive.consensus.core import Persist

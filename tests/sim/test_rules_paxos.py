@@ -1,7 +1,5 @@
 """Each rule of Multi-Paxos, broken by hand."""
 
-from __future__ import annotations
-
 import pytest
 from tests.sim.court import B1, B2, B3, FOUNDING, R1, R2, R3, Court, X, Y, breaks, members
 

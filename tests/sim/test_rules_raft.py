@@ -1,7 +1,5 @@
 """Each rule of Raft, broken by hand: the properties of Ongaro, "Consensus", figure 3.2."""
 
-from __future__ import annotations
-
 import pytest
 from tests.sim.court import FOUNDING, R1, R2, R3, Court, X, Y, breaks, members
 

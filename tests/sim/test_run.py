@@ -1,7 +1,5 @@
 """What `outlive sim` prints, and when it fails."""
 
-from __future__ import annotations
-
 import pytest
 
 from outlive.sim import run as runs

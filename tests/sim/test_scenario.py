@@ -1,7 +1,5 @@
 """What a scenario leaves out, and how it is asked for again."""
 
-from __future__ import annotations
-
 import pytest
 
 from outlive.errors import Misuse

@@ -1,7 +1,5 @@
 """The model of a service, as a client of its HTTP sees it."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

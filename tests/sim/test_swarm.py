@@ -1,7 +1,5 @@
 """What a seed brings, and the dice."""
 
-from __future__ import annotations
-
 from outlive.sim.swarm import RATES, Fault, Faults, draw
 
 

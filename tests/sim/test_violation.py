@@ -1,7 +1,5 @@
 """How a broken invariant is told."""
 
-from __future__ import annotations
-
 import pytest
 
 from outlive.sim.violation import Violation, require

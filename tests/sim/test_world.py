@@ -1,7 +1,5 @@
 """Whole worlds: the same seed gives the same bytes, and both cores keep every invariant."""
 
-from __future__ import annotations
-
 import functools
 import os
 import subprocess

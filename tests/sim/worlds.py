@@ -1,7 +1,5 @@
 """Worlds for tests: a cluster in peace, and what to do to it."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """Snapshots made by hand, for the tests of all rooms that deal in them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from outlive.storage.manifest import Facts, Manifest

@@ -1,7 +1,5 @@
 """What the tests of the store fill logs with, and how they spoil them."""
 
-from __future__ import annotations
-
 import resource
 from collections.abc import Iterator
 from contextlib import contextmanager

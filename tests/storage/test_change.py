@@ -1,7 +1,5 @@
 """Persists merged to one change do what they would do one after the other."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

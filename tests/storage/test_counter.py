@@ -1,7 +1,5 @@
 """The lower bound of the number of commits."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

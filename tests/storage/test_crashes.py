@@ -1,7 +1,5 @@
 """Processes that die at any moment: nothing that was acknowledged is lost, in either durable mode."""
 
-from __future__ import annotations
-
 import random
 import re
 import subprocess

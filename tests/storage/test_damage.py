@@ -3,8 +3,6 @@
 LMDB alone returned wrong bytes for 48 of 60 flips.
 """
 
-from __future__ import annotations
-
 import random
 import shutil
 import struct
@@ -57,7 +55,7 @@ def outcome(directory: Path, written_since: Sequence[Vote] = ()) -> str:
     """Open a log, repair what it says is damaged, and compare what it holds; of what was written since, all or none."""
     try:
         store = LmdbStore(directory, IDENTITY)
-    except (StorageBroken, IdentityRefused):
+    except StorageBroken, IdentityRefused:
         return "refused"
     try:
         damaged = store.damaged

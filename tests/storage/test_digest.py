@@ -1,7 +1,5 @@
 """The digest: every small difference shows, and lost checksums come back."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

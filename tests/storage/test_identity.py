@@ -1,7 +1,5 @@
 """A directory belongs to one replica, one process, and to what it holds."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

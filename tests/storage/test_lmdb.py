@@ -1,7 +1,5 @@
 """The durable store: restarts, trimming, full disks, and logs that are lost or not its own."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable

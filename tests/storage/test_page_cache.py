@@ -1,7 +1,5 @@
 """The id of the page cache, on real file systems that are mounted, bound elsewhere, and mounted again."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The last resort: one replica becomes its whole cluster, and says so."""
 
-from __future__ import annotations
-
 import errno
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """When a disk counts as low, and when as full."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

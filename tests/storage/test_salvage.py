@@ -1,7 +1,5 @@
 """The copy of what is sound takes the place of a damaged log, at once or not at all."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Snapshots on disk: whole or not at all, verified before use, resumed by what is there, and bounded in number."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

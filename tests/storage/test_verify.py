@@ -1,7 +1,5 @@
 """The scan in a child process: what it finds, what of it can be repaired, and how its own death is told."""
 
-from __future__ import annotations
-
 import os
 import struct
 import subprocess

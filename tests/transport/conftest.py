@@ -1,7 +1,5 @@
 """A host for every test that asks for one, on either event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A started mesh of one, whose peer is played by the test."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """The memory of peers' disks: what it refuses, and that it is on disk."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A replica whose disk was set back hears of it before it takes part, and does not forget it."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 

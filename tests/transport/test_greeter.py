@@ -1,7 +1,5 @@
 """Who is let in: each reason to refuse, in order, and greetings that were tampered with."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

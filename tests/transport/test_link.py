@@ -1,7 +1,5 @@
 """The way to a peer, which the test plays: dialling, what is queued, refusals, and addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Clients that come just before a replica leaves an address are served, on either event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """The TCP mesh against strangers, garbage, silence, and peers that are less than they were."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import socket

@@ -1,7 +1,5 @@
 """Mutual TLS: who is let in, who is not and with which words, and new certificates without a restart."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil

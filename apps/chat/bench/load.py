@@ -8,8 +8,6 @@ figures to bench/results, and a plot.
 Refused: a run in which a message was not accepted, or did not arrive.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

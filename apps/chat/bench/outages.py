@@ -10,8 +10,6 @@ Refused: a run in which an accepted message did not reach everybody exactly once
 minute after a part was back.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

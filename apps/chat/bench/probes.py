@@ -5,8 +5,6 @@ send, receive, log in, history, people, settings (of the auto-reply), script, ne
 messages, by a script that is in use, and by scripts that never ran before.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random
@@ -105,7 +103,7 @@ class Probe:
         try:
             async with asyncio.timeout(ATTEMPT_SECONDS_MAX):
                 await act(begun)
-        except (Failed, TimeoutError):
+        except Failed, TimeoutError:
             self.end(begun, worked=False)
             self._failed.set()
         else:

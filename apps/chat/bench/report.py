@@ -1,7 +1,5 @@
 """The figures of `bench.load` as a table and as a plot, and those of `bench.outages` as tables."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

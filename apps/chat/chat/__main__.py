@@ -1,7 +1,5 @@
 """`python -m chat SERVICE …`: run some services in this process, or `all` of them. Settings: see `chat.settings`."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

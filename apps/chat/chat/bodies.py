@@ -1,7 +1,5 @@
 """Bodies of requests have a bound: what is larger is refused, by its declared size or once it has come so far."""
 
-from __future__ import annotations
-
 from starlette.datastructures import Headers
 from starlette.exceptions import HTTPException
 from starlette.types import ASGIApp, Message, Receive, Scope, Send

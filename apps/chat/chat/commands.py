@@ -6,18 +6,13 @@ happen outside once it is in force, such as a push to a socket, is the business 
 and must bear to be run again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from sqlalchemy import Connection
 
 from chat.models import Document
-
-C = TypeVar("C", bound=Document)
-A = TypeVar("A", bound=Document)
 
 
 async def _nothing_more(command: Document, answer: Document) -> None:
@@ -25,7 +20,7 @@ async def _nothing_more(command: Document, answer: Document) -> None:
 
 
 @dataclass(frozen=True)
-class Command(Generic[C, A]):
+class Command[C: Document, A: Document]:
     """A kind of change: its name (`service.verb`), what it carries, what it answers, and what it does."""
 
     name: str
@@ -42,6 +37,6 @@ AnyCommand = Command[Any, Any]
 class Commands(Protocol):
     """Where commands are brought to be applied."""
 
-    async def submit(self, command: Command[C, A], payload: C) -> A:
+    async def submit[C: Document, A: Document](self, command: Command[C, A], payload: C) -> A:
         """Return the answer once the change is durable; raises Refused, Unavailable or Unknown."""
         ...

@@ -1,7 +1,5 @@
 """What a process holds: which services, on which adapters. The settings choose both, and nothing else does."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import cached_property, partial

@@ -5,8 +5,6 @@ An event may come more than once, so whatever is made from one bears an identifi
 each time.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from enum import StrEnum

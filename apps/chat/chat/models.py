@@ -1,7 +1,5 @@
 """What every JSON document of this application has in common."""
 
-from __future__ import annotations
-
 from pydantic import BaseModel, ConfigDict
 from pydantic.alias_generators import to_camel
 

@@ -4,8 +4,6 @@ Logs are JSON, one object a line on standard error, with a request's identifier 
 Metrics name the route, never the path, so that there are only so many of them.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 import uuid

@@ -4,13 +4,11 @@ A hash takes a core and its memory for some 30 ms, so only so many are made at o
 hashed is Unicode's composed form, so that a password is the same on every keyboard.
 """
 
-from __future__ import annotations
-
 import asyncio
 import unicodedata
 from collections.abc import Callable
 from functools import cache
-from typing import Annotated, ParamSpec, TypeVar
+from typing import Annotated
 
 import bcrypt
 from argon2 import PasswordHasher
@@ -20,8 +18,6 @@ from pydantic import AfterValidator, Field, SecretStr
 from chat import limits
 from chat.problems import Refused
 
-P = ParamSpec("P")
-T = TypeVar("T")
 _HASHER = PasswordHasher(time_cost=2, memory_cost=19 * 1024, parallelism=1)
 
 
@@ -68,10 +64,10 @@ class Passwords:
             if hashed.startswith("$2"):
                 return bcrypt.checkpw(password.encode()[:72], hashed.encode())  # what bcrypt looks at
             return _HASHER.verify(hashed, password)
-        except (VerificationError, InvalidHashError, ValueError):
+        except VerificationError, InvalidHashError, ValueError:
             return False
 
-    async def _in_turn(self, work: Callable[P, T], *arguments: P.args, **named: P.kwargs) -> T:
+    async def _in_turn[**P, T](self, work: Callable[P, T], *arguments: P.args, **named: P.kwargs) -> T:
         if self._waiting >= limits.HASHES_WAITING_MAX:
             raise Refused(503, "busy", "Too many are logging in", "Try again shortly.", {"Retry-After": "2"})
         self._waiting += 1

@@ -4,8 +4,6 @@
 `Unknown` is neither: the change may have come about or not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Annotated, Any

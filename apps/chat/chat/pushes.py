@@ -4,8 +4,6 @@ A push may get lost or come twice. Messages bear their place in the user's inbox
 for what it missed.
 """
 
-from __future__ import annotations
-
 import uuid
 from typing import Annotated, Literal
 

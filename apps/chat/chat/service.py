@@ -4,8 +4,6 @@ Every application has `/healthz` (it runs), `/readyz` (it can work), `/metrics`,
 `/openapi.json`. In the replicated deployment one application holds all services.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ A deployment is a choice of adapters, and each adapter is chosen by the scheme o
 one. The defaults are those of the replicated deployment, less what has no sensible default.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """Whom the HTTP clients of this process believe, where an address is one of HTTPS."""
 
-from __future__ import annotations
-
 from functools import cache
 from ssl import SSLContext
 

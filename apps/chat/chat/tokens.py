@@ -4,8 +4,6 @@ Tokens are HS256 alone (the algorithm is ours to name, not the token's), with al
 twice. Keys that a token names or points to are never looked for. Whatever is wrong with one, the refusal is the same.
 """
 
-from __future__ import annotations
-
 import hmac
 import json
 import time
@@ -42,7 +40,7 @@ class _Strict(jwt.PyJWT):
     def _decode_payload(self, decoded: dict[str, Any]) -> dict[str, Any]:
         try:
             claims = json.loads(decoded["payload"], object_pairs_hook=_without_duplicates)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise jwt.DecodeError from None
         if not isinstance(claims, dict):
             raise jwt.DecodeError

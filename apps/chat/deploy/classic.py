@@ -6,8 +6,6 @@ Everything listens on loopback and lives in one directory, by default a temporar
 is told to, or when a part ends by itself: which one, and why, is the last thing said.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import secrets

@@ -4,8 +4,6 @@ It finds another address when its own fails, resumes after the last number it sa
 identifier, whatever was not accepted. It keeps a record of what it received, and of every number that came out of turn.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

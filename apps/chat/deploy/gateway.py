@@ -1,7 +1,5 @@
 """nginx, the gateway before the services of the classic deployment: `gateway.conf` says which path goes where."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from collections.abc import Mapping, Sequence

@@ -4,7 +4,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>chat</groupId>
   <artifactId>kafka</artifactId>
-  <version>4.3.1</version>
+  <version>4.4.0</version>
   <packaging>pom</packaging>
   <dependencies>
     <dependency>
@@ -24,7 +24,7 @@
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-dependency-plugin</artifactId>
-        <version>3.8.1</version>
+        <version>3.11.0</version>
       </plugin>
     </plugins>
   </build>

@@ -6,8 +6,6 @@ thread only, for the kernel ties their lives to the thread. Refused: a port that
 installed, a server that ends or stays silent at its start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

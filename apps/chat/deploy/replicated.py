@@ -3,8 +3,6 @@
 All that is known of Outlive is its command line, which `OUTLIVE` names, or else lies where `make` puts it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -4,8 +4,6 @@
 keep nothing: presence is registered anew.
 """
 
-from __future__ import annotations
-
 import base64
 import glob
 import os

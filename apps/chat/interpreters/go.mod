@@ -1,5 +1,5 @@
 module chat/interpreters
 
-go 1.26
+go 1.27
 
 require github.com/yuin/gopher-lua v1.1.2

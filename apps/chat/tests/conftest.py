@@ -1,7 +1,5 @@
 """What many tests need: settings, databases of both kinds, and an application that is served on a real socket."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import uuid

@@ -1,7 +1,5 @@
 """The event that a message travels as."""
 
-from __future__ import annotations
-
 import uuid
 from typing import Any
 

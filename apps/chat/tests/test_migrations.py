@@ -1,7 +1,5 @@
 """Every service's tables are brought forward from each of their versions, with what is in them, in both databases."""
 
-from __future__ import annotations
-
 import importlib
 import uuid
 from collections.abc import Iterator

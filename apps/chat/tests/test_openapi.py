@@ -4,8 +4,6 @@ All services in one process are asked by a user, by a service and by a stranger;
 users service beside it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

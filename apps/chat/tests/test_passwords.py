@@ -1,7 +1,5 @@
 """Hashes: which are made, which are believed, which are replaced, and how many at once."""
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import time

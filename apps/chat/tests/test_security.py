@@ -14,8 +14,6 @@ Each row, and where the rest of it is tested:
 - Hostile scripts: `scripts/sandbox/test_hostile.py`. What the browser is told to refuse: `web/test_page.py`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """Who is calling, over HTTP: one token is good, and all others fare alike (RFC 8725)."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -4,8 +4,6 @@ Rules: at most one request is outstanding; any peer that is ahead and still hold
 one spreads the load and routes around a dead one. When no peer holds it any more, only a snapshot helps.
 """
 
-from __future__ import annotations
-
 import random
 
 from outlive import limits

@@ -16,8 +16,6 @@ Rules a driver must keep:
 5. Messages may be lost, duplicated, delayed or reordered; a core copes. They must not be altered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol
 

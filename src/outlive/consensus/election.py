@@ -5,8 +5,6 @@ others would promise, which binds nobody, and spends a ballot only if a quorum w
 is merely slow, can't depose a leader that the others hear. Safety never depends on anything in this file.
 """
 
-from __future__ import annotations
-
 import random
 
 from outlive import limits

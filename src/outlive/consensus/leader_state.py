@@ -5,8 +5,6 @@ is a change proposed before everything ahead of it is chosen, because it is made
 anything proposed while leadership is being handed over.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 from typing import NamedTuple

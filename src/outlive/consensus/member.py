@@ -5,8 +5,6 @@ leader and a chosen prefix. A step handles one event, then collects what became 
 the messages that vouch for it. Handlers are found in tables by event and message type.
 """
 
-from __future__ import annotations
-
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence

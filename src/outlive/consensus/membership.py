@@ -6,8 +6,6 @@ until it votes or is gone again. Only a silent voter may go meanwhile: a learner
 a lost replica from being replaced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from outlive import limits

@@ -5,8 +5,6 @@ carry read barriers; ChangeQuery, ChangeAnswer and Promote change the membership
 Tags up to 15 belong to these; each protocol's own messages have tags of their own above.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

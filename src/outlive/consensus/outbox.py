@@ -4,8 +4,6 @@ Messages that vouch for state wait until the Persist that holds this state is du
 itself, for a leader must count its own vote no sooner than anybody else's.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple

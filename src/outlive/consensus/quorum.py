@@ -4,8 +4,6 @@ Majorities of two memberships that differ by one voter share a voter too, which 
 (Ongaro, "Consensus: Bridging Theory and Practice", §4.1).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from outlive.types import ReplicaId

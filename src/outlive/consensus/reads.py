@@ -6,8 +6,6 @@ chosen anything before. A follower's own query says so for itself, so among thre
 clock is involved (Ongaro, "Consensus: Bridging Theory and Practice", §6.4).
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from outlive.consensus.quorum import is_quorum

@@ -5,8 +5,6 @@ can be cut and grow past its old size between two looks, and inotify reports jus
 privately, and write a mark into our copy of that page. When a file is cut, Linux drops such copies beyond the cut.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 

@@ -12,8 +12,6 @@ wrong, as inodes are used again, more has to be sent. Of SQLite's databases only
 (see `sqlite`). Of a file that is open for appending only the end is read (see `appends`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -5,8 +5,6 @@ on changing meanwhile, but no later place of it is stored. So what is packed is 
 it like that, and goes on with the log from the stored place. While a peer is behind, nobody cuts the log.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

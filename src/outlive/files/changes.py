@@ -6,8 +6,6 @@ on (see `image`). The two that take their bytes from another file of the directo
 away.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence

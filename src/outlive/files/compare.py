@@ -1,7 +1,5 @@
 """Two versions of a file, compared block by block."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """All that is in a directory, as changes that make the same of an empty one."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """One replica of a service whose files are replicated: its image, the service if it is executed here, and two doors."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

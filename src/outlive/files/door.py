@@ -1,7 +1,5 @@
 """Where clients come in, at any replica: they are brought to whoever executes the service, once somebody does."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import cast

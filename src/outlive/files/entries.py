@@ -1,7 +1,5 @@
 """What replication by files puts into the log. An entry travels as the body of a command that no client can send."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@
 - **A command** runs beside the service, as one of its processes. Its end is told once all that it wrote has counted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

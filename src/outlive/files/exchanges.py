@@ -1,7 +1,5 @@
 """Which requests of one client are answered, told from the bytes that pass both ways."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

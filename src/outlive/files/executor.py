@@ -5,8 +5,6 @@ let the answers go once that has counted. Where nothing has changed, a read barr
 nobody else executes, and that all earlier changes have counted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -36,6 +34,7 @@ from outlive.files.own import own_contents
 from outlive.files.reigns import Reign
 from outlive.files.strays import Warnings, real
 from outlive.ordering import Ordering
+from outlive.paths import is_dir
 from outlive.replica.processes import Processes
 from outlive.replica.service import NOT_UP, Prepare, Service
 from outlive.types import Index, ReplicaId, Slot
@@ -310,7 +309,7 @@ class Executor:
         while gone >= MANY_GONE and (now := sum(1 for _ in paths_below(bytes(self._places.work)))) < before:
             before = now
             time.sleep(limits.TICK_SECONDS)
-        if gone and not self._places.work.is_dir():
+        if gone and not is_dir(self._places.work):
             raise StorageBroken(
                 f"{self._places.work} was deleted", "another replica goes on with the files as they were"
             )

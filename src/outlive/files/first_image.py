@@ -5,8 +5,6 @@ start without the data. So an empty one may do that only when all have said that
 files than the first image refuses to run: its data would be ignored without a word.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from pathlib import Path
@@ -22,6 +20,7 @@ from outlive.files.entries import NOTHING, Source
 from outlive.files.mirror import Mirror
 from outlive.files.own import own_contents
 from outlive.ordering import Ordering
+from outlive.paths import exists
 from outlive.replica.wiring import MeshChannel
 from outlive.types import ReplicaId
 
@@ -69,7 +68,7 @@ class FirstImage:
 
     async def check(self) -> None:
         """Return once there is a first image. Raises IdentityRefused if this replica has other files."""
-        if self._own is None or self._accepted.exists():
+        if self._own is None or exists(self._accepted):
             return
         self.source = Source(self._me, str(self._own), await asyncio.to_thread(digest_of, self._own))
         self._heard[self._me] = HAS_FILES if self.source.digest else EMPTY

@@ -1,7 +1,5 @@
 """Addresses where clients come in, whatever protocol they speak."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -6,8 +6,6 @@ A `Passage` is the same without the wait: it leads from one replica to the gate 
 frames, which tell how far the log was when it left.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

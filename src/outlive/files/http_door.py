@@ -15,8 +15,6 @@ When the connection to the service ends (`HttpDoor.lose_service`):
     it is a stream of bytes by now                        it ends as the service's connection did
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -13,8 +13,6 @@ That works because a change says what is there afterwards. The exceptions read o
 that nothing later has been written there. What was taken away is kept until a later place is stored.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """A replica that no majority answers can release nothing. Its clients must hear that, and not wait for ever."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

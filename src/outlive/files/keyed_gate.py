@@ -5,8 +5,6 @@ and later with the answer. The notes leave with the changes of the files (see `E
 that has counted. It goes on when its client is gone, since that one may come again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import Callable, Sequence

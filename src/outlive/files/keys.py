@@ -5,11 +5,10 @@ memory and no time at a start. It may be newer than the stored place of the imag
 does no harm.
 """
 
-from __future__ import annotations
-
 import sqlite3
+import weakref
 from collections.abc import Iterable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import msgspec
@@ -56,20 +55,21 @@ class Keys:
     @_vouched_for()
     def __init__(self, file: Path) -> None:
         self._file = file
-        self._writer, self._reader = self._connect(), self._connect()
+        self._connections = ExitStack()
+        weakref.finalize(self, self._connections.close)  # a replica never closes its last image: threads may use it
+        self._writer, self._reader = self._connect(self._connections), self._connect(self._connections)
         """Two, so that nobody who reads waits for the disk."""
         self._writer.executescript(_TABLES)
 
-    def _connect(self) -> sqlite3.Connection:
-        connection = sqlite3.connect(self._file, check_same_thread=False)
+    def _connect(self, owner: ExitStack) -> sqlite3.Connection:
+        connection = owner.enter_context(closing(sqlite3.connect(self._file, check_same_thread=False)))
         connection.execute("PRAGMA journal_mode = WAL")
         connection.execute("PRAGMA synchronous = NORMAL")  # what was not synced may be lost, but nothing is torn
         return connection
 
     def close(self) -> None:
         """Let go of the file."""
-        self._writer.close()
-        self._reader.close()
+        self._connections.close()
 
     @_vouched_for()
     def answer(self, request_id: bytes, fingerprint: bytes) -> Outcome | None:
@@ -84,8 +84,8 @@ class Keys:
 
     def notes(self) -> Iterator[Keyed]:
         """Yield all that is noted, oldest first; may run in a thread beside `note`."""
-        with _vouched_for(), closing(self._connect()) as database:
-            for request_id, fingerprint, answer, outcome in database.execute(f"{_FIND} ORDER BY number"):
+        with _vouched_for(), ExitStack() as owner:
+            for request_id, fingerprint, answer, outcome in self._connect(owner).execute(f"{_FIND} ORDER BY number"):
                 yield Keyed(request_id, fingerprint, None if answer is None else outcome or b"")
 
     def note(self, notes: Iterable[Keyed]) -> None:

@@ -7,8 +7,6 @@ So would the requests that the other replicas go on bringing to an executor that
 ones for its successor.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Coroutine

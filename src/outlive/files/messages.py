@@ -4,8 +4,6 @@ Nothing is changed, and nothing is refused: whoever gets the bytes does that. Bu
 the end of a message, this one doesn't guess.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

@@ -10,13 +10,10 @@ may be older in one file and newer in another, until `point` has come as far as 
     DIRECTORY.old       what it took the place of
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -27,10 +24,10 @@ from outlive.files.entries import Comparing, Lead, Part, Update, entries_of
 from outlive.files.image import Image
 from outlive.files.reigns import Reign
 from outlive.ordering import Delivered, Ordering
+from outlive.paths import exists
 from outlive.replica.histories import EMPTY_LOG, extend_log_digest
 from outlive.types import NO_BASE, Base, Index, Membership, Slot
 
-T = TypeVar("T")
 MIRROR_NAME = "files"
 """Of its directory, among a replica's data."""
 GATHER_SECONDS = 0.02
@@ -80,9 +77,9 @@ class Mirror:
         """Held by whoever changes the image, puts another in its place, or compares with it."""
         ordering.on_delivered = self._delivered.set
         self.new, self.old = directory.with_suffix(".new"), directory.with_suffix(".old")
-        if (self.new / "place").exists() and not directory.exists():
+        if exists(self.new / "place") and not exists(directory):
             self.new.rename(directory)  # the power went in the middle of `replace`
-        if (directory / "place").exists() and not (directory / "image").exists():
+        if exists(directory / "place") and not exists(directory / "image"):
             self.discard()  # or an empty directory would stand for that place
         for leftover in (self.new, self.old):
             remove_tree(leftover)
@@ -222,7 +219,7 @@ def _never_retried() -> Iterator[None]:
         raise ImageBroken(f"the image can't be stored: {error}", "check its disk") from error
 
 
-async def in_thread(do: Callable[..., T], *what: object) -> T:
+async def in_thread[T](do: Callable[..., T], *what: object) -> T:
     """Have a thread read or write files: that may take longer than peers wait for a heartbeat.
 
     Who is cancelled still waits for the end of it, since whoever comes next must be alone with the files.
@@ -237,9 +234,9 @@ async def in_thread(do: Callable[..., T], *what: object) -> T:
 def stored_position(data: Path) -> Position | None:
     """Return where the replica with this data directory will open its image; None if it has none. Changes nothing."""
     directory = data / MIRROR_NAME
-    if not directory.exists():
+    if not exists(directory):
         directory = directory.with_suffix(".new")  # the power went in the middle of `replace`
-    return _load(directory / "place") if (directory / "image").exists() else None
+    return _load(directory / "place") if exists(directory / "image") else None
 
 
 def _load(file: Path) -> Position | None:

@@ -4,8 +4,6 @@ A mount belongs to a directory, not to its path. Once the path leads to another 
 nobody replicates that. The service's own view can't be asked: it may end right after its answer.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Sequence

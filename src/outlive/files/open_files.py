@@ -1,7 +1,5 @@
 """The files that a process can write to right now, by a descriptor or by a mapping. See proc(5)."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

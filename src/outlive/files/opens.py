@@ -4,8 +4,6 @@ So `unreported` polls the files that may be open, and must hear of each at once.
 Every reader makes them, we too; if they overflowed the queue of `watch`, all files would be compared again and again.
 """
 
-from __future__ import annotations
-
 import os
 
 from inotify_simple import INotify, flags

@@ -1,7 +1,5 @@
 """The service's files and directories of the operator's: how they get out, and others in."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import tempfile

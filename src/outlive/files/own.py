@@ -4,8 +4,6 @@ A link would lead the service to what is the user's, and no other replica has. S
 in the place of its link, and what lies inside is linked by a relative path.
 """
 
-from __future__ import annotations
-
 import fcntl
 import itertools
 import os
@@ -20,6 +18,7 @@ from outlive.durable import below
 from outlive.errors import IdentityRefused, Misuse, StorageBroken
 from outlive.files.changes import FileChange, Folder, Link, Permit
 from outlive.files.contents import contents
+from outlive.paths import is_dir
 from outlive.storage.room import Room, judged
 
 log = structlog.get_logger(room="files")
@@ -60,7 +59,7 @@ def refuse_without_room(directory: Path, disk: Path, replicas: int) -> None:
 
 def own_contents(own: Path) -> Iterator[FileChange]:
     """Yield what makes the first image. Raises Misuse if there is no such directory."""
-    if not own.is_dir():
+    if not is_dir(own):
         raise Misuse(f"no such directory: {own}", "make it, even if it is to be empty, or name another one")
     yield from _contents(os.path.realpath(os.fsencode(own)))
 

@@ -5,8 +5,6 @@ files, and may forbid even the owner to write. As we are the owner, we lift them
 the owner with more rights, and nobody else.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import functools

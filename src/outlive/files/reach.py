@@ -3,8 +3,6 @@
 The log says who is to execute it, but not that it has come up there. A release that starts nowhere would look ready.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

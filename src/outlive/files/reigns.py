@@ -8,8 +8,6 @@ What a leader sends that has been replaced does not count, so the answers that r
 trusted, and no lease. tests/files/model.py holds a model of these rules, and shows what is lost if one is broken.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from outlive.files.entries import NOTHING, Entry, Lead, Name, Part, Source

@@ -17,8 +17,6 @@ bytes may lie there. SQLite tells of a commit in the wal-index, `-shm`, once all
 Format", section 2).
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -2,8 +2,6 @@
 whoever comes to execute it; and addresses by which clients could get answers that nobody holds back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re

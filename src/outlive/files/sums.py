@@ -8,8 +8,6 @@ A replica that comes to execute has all of its image compared first. A service w
 shorter one, and its changes would then overwrite the sound copies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

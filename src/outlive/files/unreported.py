@@ -5,8 +5,6 @@ compares it. The others, and a mapping that is gone again, first change the modi
 the files that may be open.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 

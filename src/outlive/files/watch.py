@@ -1,7 +1,5 @@
 """Which files have changed since the last look? The kernel tells before a write returns: no directory is walked."""
 
-from __future__ import annotations
-
 import errno
 import os
 from array import array

@@ -12,8 +12,6 @@ A connection whose request is answered by an upgrade is a tunnel from then on: w
 the service as it is. It may be silent for ever, but not leave its bytes lying; when the server drains, it is closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 from typing import Protocol, cast

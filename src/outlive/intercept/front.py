@@ -9,8 +9,6 @@ Answered here: stored outcomes below `/.well-known/outlive/`, OPTIONS that may g
 here before (508), and keys or indices that make no sense. Everything else is the replica's to answer.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import re

@@ -13,8 +13,6 @@ So that no write gets by, an ordered route also matches whatever the case, with 
 takes those for the same. Any other route has to match without decoding too: for Express, /%73earch is not /search.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Sequence

@@ -9,8 +9,6 @@ A service may also answer under a prefix that we don't know (FastAPI's `root_pat
 one (Express's `app.use`). Such a path may well mean something else, so a route that names it opens it.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from urllib.parse import unquote_to_bytes

@@ -5,8 +5,6 @@ all of them: per request there is no task, no future and no timer. Past `connect
 connection closes; past CONNECTIONS_REFUSED_MAX of those, it is cut.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import contextlib

@@ -5,8 +5,6 @@
 conventions: one prefix, base units.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

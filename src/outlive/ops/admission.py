@@ -9,8 +9,6 @@
 What a deploy drops is kept in `before-N`, where the version before can be run again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
@@ -31,6 +29,7 @@ from outlive.ops.version import (
     share_agreed_snapshot,
     start_anew,
 )
+from outlive.paths import exists, matching
 from outlive.replica.drill_verdict import not_taken_back
 from outlive.replica.place import Place
 
@@ -84,7 +83,7 @@ class Admission:
             self._close_log(cluster, ignored, lambda: self._refuse_if_at_stake(cluster, change, version))
         elif cluster.versions and not cluster.files:
             self._keep_log(cluster, ignored, contract=contract)
-        for home in self._directory.path.glob("r[0-9]*"):
+        for home in matching(self._directory.path, "r[0-9]*"):
             if warning := drop_place(home, self._directory.project, contract=contract):
                 self.warnings.append(f"{home.name}: {warning}")
         cluster = msgspec.structs.replace(cluster, versions=[version], may_have_migrated=False)
@@ -105,10 +104,10 @@ class Admission:
 
     def _versions_left(self, cluster: ClusterInfo) -> Iterator[tuple[Path, Version]]:
         """Yield each `before-N` of this cluster, with the version that left it."""
-        for path in self._directory.path.glob("before-*"):
+        for path in matching(self._directory.path, "before-*"):
             try:
                 known = RunDirectory(path).known_cluster()
-            except (Broken, OSError):
+            except Broken, OSError:
                 continue  # it can't be run either
             if known is not None and known.cluster == cluster.cluster and known.versions:
                 yield path, known.versions[0]
@@ -142,7 +141,7 @@ class Admission:
 
     def _how_to_undo(self) -> str:
         undo = "; to undo a deploy and all writes since, give the newest before-N in there as --data-dir"
-        return undo if any(self._directory.path.glob("before-*")) else ""
+        return undo if any(matching(self._directory.path, "before-*")) else ""
 
     def _refuse_if_doubted(self, cluster: ClusterInfo, change: str, version: Version) -> None:
         """Raise IdentityRefused if a restore or a drill has failed, except in a deploy which this version undoes."""
@@ -246,9 +245,9 @@ def _have_restored(replicas: Sequence[Stopped], kept: Path) -> None:
     One without files in `kept` is restored there too. Its state may be in a server, where the next version changes it.
     """
     homes = {replica.name: replica.directory.parent for replica in replicas}
-    for old in kept.glob("r[0-9]*"):
+    for old in matching(kept, "r[0-9]*"):
         if old.name in homes:
             move_own_state(homes[old.name], old)
         place = Place(old / "place", RunDirectory(kept.parent).project, old / "app")
-        if not (place.uses_state_dir() or ((old / "place").exists() and place.strays())):
+        if not (place.uses_state_dir() or (exists(old / "place") and place.strays())):
             mark_for_rebuild(old)

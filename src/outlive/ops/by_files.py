@@ -1,7 +1,5 @@
 """A service that one replica executes, and whose files the others get: the rooms of one replica."""
 
-from __future__ import annotations
-
 import asyncio
 import resource
 import socket

@@ -1,7 +1,5 @@
 """A service that every copy executes: the rooms of one replica, and what operators are told of them."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Coroutine

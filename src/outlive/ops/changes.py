@@ -5,8 +5,6 @@ hears of it, so that it is started again whatever happens; a leaver is dropped o
 directory stays, for the operator to look at and to delete.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence

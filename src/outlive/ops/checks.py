@@ -1,7 +1,5 @@
 """What `outlive doctor` checks on one machine. All of it blocks."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import resource

@@ -9,8 +9,6 @@ The sidecar gets a session of its own, so that Ctrl-C reaches the supervisor alo
 finished; it asks the kernel to be told when the supervisor dies (`procs.die_with_parent`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -29,6 +27,7 @@ from outlive.config import child_environment
 from outlive.errors import IdentityRefused, Misuse
 from outlive.ops.output import LastWords, LineSplitter, LogFile
 from outlive.ops.view import Display
+from outlive.paths import exists
 from outlive.replica.processes import processes_of, signal_name
 
 FINAL_CODES = {
@@ -71,7 +70,7 @@ class Child:
     @property
     def lost_directory(self) -> bool:
         """Whether it has stopped because its directory is gone, and its log with it."""
-        return self.state == "stopped" and not self._stopping.is_set() and not self._config.exists()
+        return self.state == "stopped" and not self._stopping.is_set() and not exists(self._config)
 
     async def supervise(self) -> None:
         """Keep the sidecar alive until it is drained or ends for good."""
@@ -82,7 +81,7 @@ class Child:
             while not self._stopping.is_set():
                 started = time.monotonic()
                 self.exit_code = await self._run_once(pipe)
-                if self._stopping.is_set() or self.exit_code in FINAL_CODES or not self._config.exists():
+                if self._stopping.is_set() or self.exit_code in FINAL_CODES or not exists(self._config):
                     break
                 self.failures += self.exit_code > 0
                 if time.monotonic() - started >= limits.BACKOFF_RESET_SECONDS:

@@ -4,8 +4,6 @@
 months beside every replica and needs none of it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os

@@ -4,8 +4,6 @@ Blocking, on the standard library's client: the command line asks once, and the 
 by the other side carries problem details (RFC 9457) and is raised as Misuse in their words.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import ssl

@@ -4,8 +4,6 @@ Options that are not given stay None, so that `config` can tell a flag from a de
 here (see `cli`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import platform
@@ -48,8 +46,12 @@ from outlive.ops.options import (
 )
 from outlive.ops.rundir import RunDirectory, Trust
 from outlive.ops.sim_commands import sim
+from outlive.paths import is_file
 from outlive.replica.letters import LACKS_STATE_PAGE
 from outlive.strict_toml import Sourced
+lazy from outlive.ops.demo import Demo
+lazy from outlive.ops.sidecar import main as be_sidecar
+lazy from outlive.ops.supervisor import Supervisor
 
 RUN_START_SECONDS_MAX = 330.0
 """How long `stop` waits for a run that is starting: a little more than its cross-check may take."""
@@ -204,8 +206,6 @@ def run(
     color: Color = "auto",
 ) -> int:
     """Run a service as a cluster of replicas on this machine, until Ctrl-C."""
-    from outlive.ops.supervisor import Supervisor
-
     snapshots = {"driver": snapshot, "entries": checkpoint, "ignore": snapshot_ignore or None}
     flags = {
         "replicas": replicas,
@@ -270,7 +270,7 @@ def logs(
     elif replica == "leader":
         names = [leader(directory)]
     else:  # a removed replica keeps its log
-        names = [replica if (directory.replica(replica) / "log").is_file() else known_name(directory, replica)]
+        names = [replica if is_file(directory.replica(replica) / "log") else known_name(directory, replica)]
     paths = {name: directory.replica(name) / "log" for name in names}
     console = view.console(color, talk=False)
     for name, path in paths.items():
@@ -369,16 +369,12 @@ def sidecar(
     has_run: Annotated[bool, typer.Option("--has-run", help="Refuse to start if its data is gone.")] = False,
 ) -> int:
     """Be one replica's sidecar, with every number and address set by hand."""
-    from outlive.ops.sidecar import main as be_sidecar
-
     return be_sidecar(config_file, insecure=insecure, has_run=has_run)
 
 
 @app.command()
 def demo(color: Color = "auto") -> int:
     """Watch three replicas lose their leader and lose nothing, in under a minute."""
-    from outlive.ops.demo import Demo
-
     return Demo(view.console(color, talk=True)).run()
 
 

@@ -3,8 +3,6 @@
 They are built from the disk outwards, and `sidecar` runs them. What a room needs of another is handed to it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os
@@ -32,6 +30,7 @@ from outlive.ops.mounts import enter_mounts
 from outlive.ops.procs import die_with_parent, never_wait_for_disk, weigh_session
 from outlive.ops.project import with_port
 from outlive.ordering.embedded import EmbeddedOrdering
+from outlive.paths import matching
 from outlive.protocols.fields import HttpLimits
 from outlive.replica import grace, misread
 from outlive.replica.answers_directory import DIRECTORY_NAME, refuse_without_answers
@@ -290,7 +289,7 @@ def copy(
         kept.driver.is_port_shared = process.is_port_shared
     if kept is None:
         Path(config.data_dir, grace.FILE_NAME).unlink(missing_ok=True)  # snapshots that come back get a new period
-    if kept is None and not order.base.slot and (old := [*Path(config.data_dir, "snapshots").glob(f"*{WHOLE}")]):
+    if kept is None and not order.base.slot and (old := matching(Path(config.data_dir, "snapshots"), f"*{WHOLE}")):
         retire(old)  # a run without a driver may be the cure for what they lack
         log.warning("without a driver the log is executed, and old snapshots are moved to snapshots.unused")
     made = Copy(order, mesh, process, options, kept, world, observe)

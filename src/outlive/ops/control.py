@@ -14,8 +14,6 @@ It listens on loopback and asks for no password, so it must not be reachable thr
 bears an Origin, or names another host than the listener's own (DNS rebinding), is refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Callable, Coroutine, Mapping

@@ -6,8 +6,6 @@ is found is left for the sidecars as a wrong sample read. Then they start furthe
 A version that takes over the log by `--keep-log` is checked too, before it is put on record.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -21,6 +19,7 @@ from outlive.durable import remove_tree
 from outlive.errors import Broken, IdentityRefused, Misuse, OutliveError, StorageBroken
 from outlive.ops import drill
 from outlive.ops.version import Stopped, are_worth_comparing, leaves_state_out, most_alike, newest_holders
+from outlive.paths import exists
 from outlive.replica.drill import WORK
 from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.misread import Misread
@@ -163,7 +162,7 @@ def _last_config(replica: Stopped, version: str, run: RunConfig) -> SidecarConfi
     A `contract` service goes on from its own state. A `before-N` has no settings until it is run.
     """
     file = replica.directory.with_name("sidecar.toml")
-    if not file.exists() and (run.state == "contract" or file.match("before-*/*/*")):
+    if not exists(file) and (run.state == "contract" or file.match("before-*/*/*")):
         return None
     try:
         config = load_sidecar(file)

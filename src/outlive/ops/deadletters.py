@@ -24,8 +24,6 @@ Whoever may read these pages reads what clients sent. So a request that a web pa
 loopback one for another host too: a page may have had its own name lead here (DNS rebinding).
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

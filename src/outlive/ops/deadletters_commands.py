@@ -1,7 +1,5 @@
 """The verbs of `outlive deadletter`: requests that were set aside, and what becomes of them."""
 
-from __future__ import annotations
-
 import base64
 import json
 import sys

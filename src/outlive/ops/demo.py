@@ -5,8 +5,6 @@ It needs no answers, no network and no configuration: free ports, a temporary di
 the replicas' logs are kept.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import shutil
@@ -32,6 +30,7 @@ from outlive.ops import client
 from outlive.ops.rundir import RunDirectory
 from outlive.ops.view import table
 from outlive.ops.writers import Writers
+from outlive.paths import exists
 
 START_SECONDS_MAX = 20.0
 RECOVERY_SECONDS_MAX = 20.0
@@ -267,7 +266,7 @@ def changes_in(database: Path) -> int:
 def _app(name: str) -> Path:
     """An example service: inside the installed package, or beside its sources."""
     packaged = Path(str(resources.files("outlive"))) / "_apps" / name
-    return packaged if packaged.exists() else Path(__file__).parents[3] / "apps" / name
+    return packaged if exists(packaged) else Path(__file__).parents[3] / "apps" / name
 
 
 def _agree(rows: list[dict[str, Any]], key: str) -> bool:

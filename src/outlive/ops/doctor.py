@@ -5,8 +5,6 @@ another, and read them. Meanwhile the service is lost again and again. In the en
 has succeeded; and copies that execute requests have to answer the same read alike.
 """
 
-from __future__ import annotations
-
 import secrets
 import shlex
 import subprocess

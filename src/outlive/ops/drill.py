@@ -4,8 +4,6 @@ The stand-in is the same service as the living copy, by the same settings, but f
 wherever the settings name those of the living copy, it gets its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -26,6 +24,7 @@ from outlive.config import SidecarConfig, child_environment
 from outlive.ops import ports
 from outlive.ops.mounts import HOME
 from outlive.ops.procs import die_with_parent, give_way
+from outlive.paths import exists
 from outlive.replica.answers_directory import DIRECTORY_NAME, SINGLE_USE
 from outlive.replica.drill import Stage
 from outlive.replica.drill_verdict import DrillReport
@@ -178,7 +177,7 @@ def stand_in_config(config: SidecarConfig, home: Path) -> SidecarConfig:
             command=in_command(app.command),
             env=dict(variable.split("=", 1) for variable in variables) | {"OUTLIVE_REPLICA": home.name},
             # If the living copy has given up its pipeline, each replay of a stand-in would learn why by a rebuild.
-            pipeline=1 if Path(config.data_dir, DIRECTORY_NAME, SINGLE_USE).exists() else app.pipeline,
+            pipeline=1 if exists(Path(config.data_dir, DIRECTORY_NAME, SINGLE_USE)) else app.pipeline,
             state_dir=None if app.state_dir is None else str(seen / "app"),
             place=str(seen / "place"),
             home=None if app.home is None else str(home),

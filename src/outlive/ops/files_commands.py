@@ -1,7 +1,5 @@
 """What an operator does with the files of a running service: `outlive files export`, `files import`, and `exec`."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterator
@@ -15,6 +13,7 @@ from outlive.errors import Misuse
 from outlive.ops.hatch import Done, Errand, Execute, Export, Import, Spot, hand_in
 from outlive.ops.hosts import seat
 from outlive.ops.options import DataDir, ask, run_directory
+from outlive.paths import exists
 
 app = typer.Typer(no_args_is_help=True, help="Move the files of a running service out and in.")
 
@@ -78,7 +77,7 @@ def _do(data_dir: Path | None, errand: Errand) -> int:
 
 
 def _is_host(data_dir: Path | None) -> bool:
-    return (run_directory(data_dir).path / "data" / seat.FILE).exists()
+    return exists(run_directory(data_dir).path / "data" / seat.FILE)
 
 
 def _replicas(data_dir: Path | None) -> Iterator[Path]:

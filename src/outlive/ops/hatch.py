@@ -8,8 +8,6 @@ A message is one packet: first the errand, then, from the caller, numbers of sig
 it. Who goes away ends the command as a terminal does that is closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The verbs that ask how a cluster is, here or elsewhere: `status`, `wait` and `doctor`."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -21,6 +19,7 @@ from outlive.ops.checks import Finding, finding
 from outlive.ops.hosts.others import Others
 from outlive.ops.options import Admin, Color, DataDir, Format, Listener, ProjectFile, Tls, listener, settings
 from outlive.replica.letters import LACKS_STATE_HINT
+lazy from outlive.ops.doctor import Commands, Doctor
 
 PAUSE_SECONDS = 0.5
 FIGURES_SECONDS = 10.0
@@ -85,8 +84,6 @@ def doctor(
 ) -> int:
     """Check a living cluster, or a machine before a start. Given a service, find out which way fits it."""
     if command and not pre:
-        from outlive.ops.doctor import Commands, Doctor
-
         if not (write and read):
             raise Misuse("a service is tried by --write and --read - command line", "see `outlive doctor --help`")
         options = ["--protocol", protocol] if protocol != "http" else []

@@ -1,7 +1,5 @@
 """From the settings of a project to those of one sidecar: where its service runs, and on which files."""
 
-from __future__ import annotations
-
 import glob
 import itertools
 import os
@@ -17,6 +15,7 @@ from outlive.durable import below
 from outlive.errors import Misuse
 from outlive.ops.ports import HOST
 from outlive.ops.project import WORK, Project, own_words
+from outlive.paths import is_dir
 
 SHARED = (
     *("consensus", "storage", "state", "routes", "http", "answers"),
@@ -145,7 +144,7 @@ def files_directory(run: RunConfig) -> Path | None:
     if not run.files:
         return None
     directory = Path(os.path.abspath(os.path.expanduser(run.files)))
-    if not directory.is_dir():
+    if not is_dir(directory):
         raise Misuse(f"no such directory: {run.files} - --files", "make it, or name the one that the service writes to")
     if (rest := below(str(directory), str(Path.cwd()))) is not None:  # $PWD may name the project by a link
         directory = Path(f"{Path.cwd()}{rest}")

@@ -8,8 +8,6 @@ operators do not undo each other's work (RFC 9110 §13.1.1). A refusal is a 409 
 504: the change may have been made, and GET tells. A request that a web page could have sent is refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """The verbs of `outlive members`: who takes part in a run, and how that is changed while it goes on."""
 
-from __future__ import annotations
-
 import json
 import sys
 import time
@@ -22,6 +20,7 @@ from outlive.ops.members import NO_LEADER_HINT
 from outlive.ops.memberships import PAUSE_SECONDS, Cluster, Supervised, Unsupervised, voters
 from outlive.ops.options import Admin, Color, DataDir, Format, Replica, Tls, known_name, run_directory, sidecar_listener
 from outlive.ops.version import Stopped
+from outlive.paths import exists
 from outlive.replica.answers_directory import DIRECTORY_NAME, forget_lost_answers
 from outlive.replica.kept_ledger import Held
 from outlive.replica.reached import check_at_rescue
@@ -29,6 +28,7 @@ from outlive.replica.stand_in import commands_of
 from outlive.storage.rescue import Rescued, Start
 from outlive.storage.rescue import rescue as rescue_directory
 from outlive.types import NO_BASE
+lazy from outlive.files.mirror import stored_position
 
 app = typer.Typer(no_args_is_help=True, help="Show and change who takes part in the running cluster.")
 
@@ -127,7 +127,7 @@ def rescue(
     directory.claim()
     name, cluster = known_name(directory, str(replica)), directory.known_cluster()
     assert cluster is not None, "a name is known"
-    if not (file := directory.replica(name) / "sidecar.toml").exists():
+    if not exists(file := directory.replica(name) / "sidecar.toml"):
         raise Misuse(f"the data of {name} is gone - {file.parent}", "name the replica that has survived")
     config = load_sidecar(file)
     # In a backup, that file still names the original's directory.
@@ -171,8 +171,6 @@ def _go_by_own_log(replica: Stopped) -> None:
 
 
 def _image(config: SidecarConfig) -> Start:
-    from outlive.files.mirror import stored_position  # at the top, it would slow the start of every command
-
     stored = stored_position(Path(config.data_dir))
     return Start(stored.base, stored.membership) if stored else Start(NO_BASE, founders(config))
 

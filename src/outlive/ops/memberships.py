@@ -4,8 +4,6 @@ A run has a supervisor, which starts and ends processes along with the change. S
 are asked at the admin listener of any one of them: there, who comes is started by whoever keeps them.
 """
 
-from __future__ import annotations
-
 import ssl
 import time
 from typing import Any, Protocol

@@ -7,8 +7,6 @@
 All of it takes the right to mount. Without that, paths are only changed where we can see them (`project.moved`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import functools
@@ -19,6 +17,7 @@ from pathlib import Path
 
 from outlive.config import SidecarConfig
 from outlive.errors import Misuse
+from outlive.paths import is_dir
 
 HOME = Path("/run/outlive")
 """Where each copy of a service finds its directories: a path that it stores or answers leads to the same at all."""
@@ -88,7 +87,7 @@ def mount_points(config: SidecarConfig) -> tuple[str, ...]:
 def protect(directory: Path) -> None:
     """Make a directory read-only for this process and its children, if it is there."""
     _unshare()
-    if directory.is_dir():
+    if is_dir(directory):
         _bind_read_only(directory, directory)
 
 

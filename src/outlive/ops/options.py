@@ -1,7 +1,5 @@
 """What the verbs of the command line share: options, and the way to the run they speak of."""
 
-from __future__ import annotations
-
 import ssl
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@ A replica's sidecar and service share one pipe, which outlives them both, so not
 write JSON lines; services write what they like. Lines are kept as they came and made readable only when shown.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -18,6 +16,7 @@ from typing import Any
 
 from outlive import limits
 from outlive.errors import encodable
+from outlive.paths import exists
 from outlive.replica.service import NOT_UP
 
 FOLLOW_SECONDS = 0.2
@@ -86,7 +85,7 @@ def last_lines(path: Path, count: int) -> list[bytes]:
 
 def follow(paths: dict[str, Path], alive: Callable[[], bool]) -> Iterator[tuple[str, bytes]]:
     """Yield (name, line) as lines are appended, until `alive` says no more will come. Blocks between them."""
-    positions = {name: path.stat().st_size if path.exists() else 0 for name, path in paths.items()}
+    positions = {name: path.stat().st_size if exists(path) else 0 for name, path in paths.items()}
     while True:
         more_to_come = alive()
         for name, path in paths.items():
@@ -99,7 +98,7 @@ def follow(paths: dict[str, Path], alive: Callable[[], bool]) -> Iterator[tuple[
 
 def _read_on(path: Path, positions: dict[str, int], name: str) -> Iterator[bytes]:
     """Complete lines after the known position; a file that became shorter was replaced and is read from its start."""
-    if not path.exists():
+    if not exists(path):
         return
     with path.open("rb") as file:
         if file.seek(0, 2) < positions[name]:

@@ -10,8 +10,6 @@ connection while its replica is down, and the replica could not come back. A run
 claims all of its own, by a socket that other programs take no notice of.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import random
@@ -179,6 +177,6 @@ def _ephemeral_start() -> int:
     """First port the kernel gives to outgoing connections; a machine without a gap below it gets the usual one."""
     try:
         first = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 32_768
     return first if first > _PICK_FROM + 1000 else 32_768

@@ -5,8 +5,6 @@ parent got SIGKILL. It is bound to the parent's thread, so children are started 
 when a set-user-id program is executed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

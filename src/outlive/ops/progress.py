@@ -1,7 +1,5 @@
 """How far long work has got: a replay, a snapshot, or a transfer."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

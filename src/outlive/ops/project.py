@@ -14,8 +14,6 @@ into that place instead.
 It refuses a working directory that is hardly a project: `/`, a home, and more than PROJECT_BYTES_MAX.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools
@@ -34,6 +32,7 @@ from outlive.config import PROJECT_FILE
 from outlive.durable import as_text, below, file_hash, remove_tree
 from outlive.errors import Misuse, StorageBroken
 from outlive.ops.rundir import is_run_directory
+from outlive.paths import exists, is_dir, is_file, is_symlink, matching
 from outlive.replica.place import CACHE
 
 WORK = "work"
@@ -134,7 +133,7 @@ class Project:
                     (to / name).symlink_to(link)
                     if not is_library and source != self._files:  # as in current -> releases/2
                         digests[as_text(name)] = f"link to {as_text(link)}"
-                elif source.is_dir():
+                elif is_dir(source):
                     (to / name).mkdir()
                     directories.append((source, to / name))
                     if not is_library:  # a service may store only where it finds the directory
@@ -158,7 +157,7 @@ class Project:
         if imported := [moved(path, self.root, place) for path in self._imported(command, ours)]:
             before = own.get("PYTHONPATH", ours.get("PYTHONPATH"))
             own["PYTHONPATH"] = ":".join([before, *imported] if before else imported)
-        if "APP_ROOT_PATH" not in ours and (self.root / "node_modules" / "app-root-path").exists():
+        if "APP_ROOT_PATH" not in ours and exists(self.root / "node_modules" / "app-root-path"):
             own["APP_ROOT_PATH"] = place  # or that library goes up from its own place, to the user's project
         # Without the last, Python would write beside the libraries that it imports, which are the user's.
         return own | {"PWD": place, "PYTHONDONTWRITEBYTECODE": "1"}
@@ -198,7 +197,7 @@ class Project:
         total = 0
         for part in self._below(self.root, (_inode(self.root.stat()),)):
             yield part
-            if part.link is None and part.source.is_file():
+            if part.link is None and is_file(part.source):
                 size = part.source.stat().st_size
                 sizes[part.name.partition("/")[0]] += size
                 total += size
@@ -247,13 +246,13 @@ class Project:
                 yield Part(str(name), source, str(self._linked / name))
 
     def _has_own_packages(self, directory: Path) -> bool:
-        packages = directory.iterdir() if directory.is_dir() else ()
+        packages = directory.iterdir() if is_dir(directory) else ()
         return any(self._own_package(one) or (_is_group(one) and self._has_own_packages(one)) for one in packages)
 
     def _own_package(self, installed: Path) -> Path | None:
         """Return where in the project this leads, if it is a link out of the libraries."""
         real = Path(os.path.realpath(installed))
-        if installed.is_symlink() and real.is_relative_to(self.root):
+        if is_symlink(installed) and real.is_relative_to(self.root):
             return real if LINKED.isdisjoint(real.relative_to(self.root).parts) else None
         return None
 
@@ -307,7 +306,7 @@ def _compared(digests: Mapping[str, str], copy: Path, command: Sequence[str]) ->
                 continue
             found[name] = digest
             if os.path.islink(copy / name) and (end := below(os.path.realpath(copy / name), real)):
-                beside = os.path.dirname(end) if (copy / name).is_file() else end  # a script imports its neighbours
+                beside = os.path.dirname(end) if is_file(copy / name) else end  # a script imports its neighbours
                 for target in (f"{end[1:]}/", f"{beside[1:]}/"):
                     if NOT_COMPARED.search(target) and target not in tops:
                         tops.append(target)
@@ -331,22 +330,22 @@ def _without_parents(digests: Mapping[str, str]) -> dict[str, str]:
 
 def _is_group(path: Path) -> bool:
     """Say whether this holds packages of one scope, or the commands of all."""
-    return path.name.startswith(("@", ".bin")) and not path.is_symlink()
+    return path.name.startswith(("@", ".bin")) and not is_symlink(path)
 
 
 def _editable(environment: Path) -> Iterator[str]:
     """Yield the directories that a Python environment imports from, beside its own."""
-    for file in sorted(environment.glob(PTH_FILES)):
+    for file in matching(environment, PTH_FILES):
         lines = file.read_text(errors="replace").splitlines()
         yield from (os.path.normpath(file.parent / line) for line in lines if line.startswith(("/", "../")))
-    for file in sorted(environment.glob(FINDERS)):
+    for file in matching(environment, FINDERS):
         mapping = (line for line in file.read_text(errors="replace").splitlines() if line.startswith("MAPPING"))
         for name, path in NAMED_PATH.findall("".join(mapping)):
             yield path.rsplit("/", 1 + name.count("."))[0]
-    for file in sorted(environment.glob(REDIRECTORS)):
+    for file in matching(environment, REDIRECTORS):
         for path in QUOTED_PATH.findall(file.read_text(errors="replace")):
             yield os.path.dirname(path.removesuffix("/__init__.py"))
-    for link in sorted(filter(Path.is_symlink, environment.glob(PACKAGES))):  # as `flit install --symlink` makes
+    for link in filter(is_symlink, matching(environment, PACKAGES)):  # as `flit install --symlink` makes
         source = Path(os.path.realpath(link))
         if source.name == link.name and not source.is_relative_to(environment):
             yield str(source.parent)

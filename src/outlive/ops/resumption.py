@@ -20,8 +20,6 @@ for all copies: one that started elsewhere would part from the others. The steps
 A deploy takes only the check and the refusals from here. The rest is in `admission`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
@@ -46,6 +44,7 @@ from outlive.ops.version import (
     startable,
     where_parted,
 )
+from outlive.paths import exists
 from outlive.replica.difference import Difference
 
 BY_LOG = "snapshots that the log can stand in for are moved to snapshots.unused, and the log is executed instead"
@@ -176,7 +175,7 @@ class Resumption:
         """Damaged settings are no reason for a rebuild: that would lose what the export forgets."""
         settings = home / "sidecar.toml"  # a `before-N` has none
         try:
-            return settings.exists() and load_sidecar(settings).version not in ("", version.digest)
+            return exists(settings) and load_sidecar(settings).version not in ("", version.digest)
         except ConfigRefused:
             self._note(UNKNOWN_VERSION % (settings, home.name))
             return False

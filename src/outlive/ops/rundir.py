@@ -13,8 +13,6 @@ worth what its quorum remembers. Replicas come and go while it runs, and that is
 nothing that may vote again, so what comes after it in the same directory is a new cluster.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os
@@ -37,6 +35,7 @@ from outlive.ops.version import (
     mark_for_rebuild,
     unused,
 )
+from outlive.paths import exists, matching
 from outlive.storage import Identity
 from outlive.storage.identity import LOCK_NAME as DATA_LOCK_NAME
 from outlive.storage.identity import MARKER_NAME, claimed_epoch, is_in_use
@@ -125,7 +124,7 @@ class RunDirectory:
         """Become the one supervisor of this directory; raises IdentityRefused naming the pid of a living one."""
         try:
             self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
-            for data in self.path.glob("r*/data"):
+            for data in matching(self.path, "r*/data"):
                 drop_ballast(data)  # a full disk must have room for what is written here, too
             lock = (self.path / LOCK_NAME).open("a+b")
         except OSError as error:
@@ -162,7 +161,7 @@ class RunDirectory:
         With `fresh` an earlier one is forgotten.
         """
         known = self.known_cluster()
-        if known is None and any(self.path.glob(f"r[0-9]*/data/{MARKER_NAME}")):
+        if known is None and any(matching(self.path, f"r[0-9]*/data/{MARKER_NAME}")):
             hint = "put that file back; to start empty, give another --data-dir: --fresh deletes nothing without it"
             raise IdentityRefused(f"replicas have data here, but {CLUSTER_NAME} is gone - {self.path}", hint)
         if known is None or known.storage == "memory" or fresh:
@@ -279,7 +278,7 @@ class RunDirectory:
         """Return a new data directory with the same logs."""
         to = unused(self.path, "before")
         try:
-            for replica in (replica for replica in replicas if replica.directory.exists()):
+            for replica in (replica for replica in replicas if exists(replica.directory)):
                 shutil.copytree(replica.directory, to / replica.directory.relative_to(self.path))
             left_at = max(replica.known()[0] for replica in replicas)  # new writes may take the place of mere votes
             RunDirectory(to).remember(msgspec.structs.replace(cluster, left_at=left_at))
@@ -297,7 +296,7 @@ class RunDirectory:
         A rescue, or a backup that is put back, may forget that the name was given. Its state is of another log.
         """
         home = self.replica(name)
-        if any((home / part).exists() for part in ("data", "app", "place")):
+        if any(exists(home / part) for part in ("data", "app", "place")):
             try:
                 home.rename(unused(self.path, f"former-{name}"))
             except OSError as error:
@@ -325,18 +324,18 @@ class RunDirectory:
                 return msgspec.json.decode((self.path / "run.json").read_bytes(), type=RunInfo)
             except FileNotFoundError as error:
                 raise NetworkRefused(f"the run is only starting - {self.path}", STARTING_HINT) from error
-        if (self.path / "sidecar.toml").exists():
+        if exists(self.path / "sidecar.toml"):
             raise Misuse(
                 f"this verb is for `outlive run` - {self.path}", "on a host, use systemctl or kubectl for that"
             )
         hint = "start one with `outlive run`, or name its --data-dir; on a server, go to /etc/outlive/NAME"
-        if held := next((path for path in self.path.glob("before-*") if RunDirectory(path).is_held()), None):
+        if held := next((path for path in matching(self.path, "before-*") if RunDirectory(path).is_held()), None):
             hint = f"an earlier version runs: add --data-dir {held}"
         raise NoRun(f"no run is going on - {self.path}", hint)
 
     def is_starting(self) -> bool:
         """Whether a supervisor lives here that can't be asked anything yet."""
-        return self.is_held() and not (self.path / "run.json").exists()
+        return self.is_held() and not exists(self.path / "run.json")
 
     def is_held(self) -> bool:
         """Whether a supervisor lives here. The probe is a shared lock, let go at once."""
@@ -362,7 +361,7 @@ class RunDirectory:
     def _forget(self, *names: str) -> None:
         """Remove these directories of every replica there ever was."""
         for name in names:
-            for left in self.path.glob(f"r[0-9]*/{name}"):
+            for left in matching(self.path, f"r[0-9]*/{name}"):
                 remove_tree(left)
 
 
@@ -386,11 +385,11 @@ def _epoch(data: Path) -> int:
 
 def _earlier_runs(directory: Path) -> Iterator[Path]:
     """Yield each `before-N` that was run again, and those that deploys have left in there."""
-    for before in filter(is_run_directory, sorted(directory.glob("before-*"))):
+    for before in filter(is_run_directory, matching(directory, "before-*")):
         yield before
         yield from _earlier_runs(before)
 
 
 def is_run_directory(path: Path) -> bool:
     """Whether a run keeps its data there."""
-    return (path / LOCK_NAME).exists() and (path / CLUSTER_NAME).exists()
+    return exists(path / LOCK_NAME) and exists(path / CLUSTER_NAME)

@@ -5,8 +5,6 @@ SIGINT drain: the shared front is left, calls under way are answered, then every
 0. A broken invariant or a failed disk ends the process at once, without any goodbye that could vouch for something.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -35,9 +33,11 @@ from outlive.ops.mounts import show_home
 from outlive.ops.procs import die_with_parent
 from outlive.ops.progress import Progress
 from outlive.ops.way import Way
+from outlive.paths import exists
 from outlive.replica.processes import kill_leftovers
 from outlive.replica.quorum_watch import QuorumWatch
 from outlive.storage.identity import MARKER_NAME
+lazy from outlive.ops.by_files import ByFiles
 
 OUT_OF_DESCRIPTORS = (errno.EMFILE, errno.ENFILE)
 
@@ -68,7 +68,7 @@ def main(file: Path, *, insecure: bool = False, has_run: bool = False) -> int:
 
 def _refuse_lost_data(config: SidecarConfig) -> None:
     """Peers would refuse it too. But a lone founder needs none of them to begin a second log, and to take writes."""
-    if not Path(config.data_dir, MARKER_NAME).exists():
+    if not exists(Path(config.data_dir, MARKER_NAME)):
         raise IdentityRefused(
             f"this replica has run before, and its data is gone - {config.data_dir}",
             f"`outlive members replace r{config.replica}`; if a majority has lost theirs, `outlive members rescue`;"
@@ -105,8 +105,6 @@ class Sidecar:
             observe = commit_latency(self._metrics)
             self._way = ByRequests(config, self.ordering, self.mesh, descriptors, self._turned.set, observe)
         else:
-            from outlive.ops.by_files import ByFiles  # a sixth of all that a sidecar loads
-
             self._way = ByFiles(
                 config, config.files, self.ordering, self.mesh, self._turned.set, lambda: bool(quorum.there)
             )

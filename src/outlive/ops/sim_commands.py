@@ -1,12 +1,13 @@
 """The verb `outlive sim`: many clusters on virtual time, one again, or those with planted bugs."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import typer
 
 from outlive.errors import Misuse
+lazy from outlive.sim import run as simulation
+lazy from outlive.sim.planted import table
+lazy from outlive.sim.scenario import Scenario, faults_named
 
 
 def sim(
@@ -23,10 +24,6 @@ def sim(
     planted: Annotated[bool, typer.Option("--planted", help="Show that each of a list of bugs is caught.")] = False,
 ) -> int:
     """Simulate whole clusters under faults, on virtual time."""
-    from outlive.sim import run as simulation
-    from outlive.sim.planted import table
-    from outlive.sim.scenario import Scenario, faults_named
-
     if seed is None and (without or ticks or clients or replicas):
         raise Misuse("what to replay? - command line", "give --seed beside --without, --ticks, --clients or --replicas")
     if planted:

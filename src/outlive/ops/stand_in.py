@@ -12,8 +12,6 @@ For a drill at r1, `work` is `r1/data/drill/work`. So `work.parents[1]` holds th
 `work.parents[2]` holds the living copy's `app` and `place`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import itertools
@@ -36,6 +34,7 @@ from outlive.ops.drill import REPORT, SETTINGS, STARTS, Job, comeback_seconds, s
 from outlive.ops.mounts import show_home
 from outlive.ops.rundir import CLUSTER_NAME
 from outlive.ops.version import Stopped
+from outlive.paths import exists
 from outlive.replica.cross_check import check_successor, cross_check
 from outlive.replica.difference import gravest_differences
 from outlive.replica.drill import WORK, copied_errors, copied_log
@@ -149,7 +148,7 @@ def living_path(living: Path, data: Iterable[bytes], directories: Sequence[str])
     Any mention counts, also inside a longer word: binary formats put nothing between two values. A false alarm keeps
     the log, but a path that is missed would have the stand-in change the living copy's files.
     """
-    if (living.parent / CLUSTER_NAME).exists():
+    if exists(living.parent / CLUSTER_NAME):
         return ""
     spellings = (path for one in directories for path in (one, os.path.abspath(one), os.path.realpath(one)))
     paths, before = set(map(os.fsencode, spellings)), b""

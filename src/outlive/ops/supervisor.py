@@ -9,8 +9,6 @@ what is left. `run` returns 0 after a clean drain, 1 when something had to be ki
 every replica ended for good by itself. If a stop would lose state, one more SIGINT is needed: the first only warns.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -42,6 +40,7 @@ from outlive.ops.rundir import ClusterInfo, RunDirectory, RunInfo, Trust
 from outlive.ops.version import HIDDEN_CHANGED, Version, keep_file_times, replace_project
 from outlive.ops.view import Display, snapshots_may_lack_state
 from outlive.ops.waiting import Waiting
+from outlive.paths import matching
 from outlive.replica.letters import LACKS_STATE_PAGE
 from outlive.replica.processes import kill_leftovers
 from outlive.strict_toml import dump
@@ -480,7 +479,7 @@ def claim_files(run: RunConfig, directory: RunDirectory) -> int | None:
     own = files_directory(run)
     if own is None:
         return None
-    if not any(directory.path.glob("r*/data/files/place")):  # else there is an image, and it is not read again
+    if not any(matching(directory.path, "r*/data/files/place")):  # else there is an image, and it is not read again
         refuse_without_room(own, directory.path, run.replicas)
     return claim(own)
 

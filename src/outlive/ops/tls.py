@@ -12,8 +12,6 @@ The work is done by the `cryptography` package, an extra: import this module whe
 import if the package is not there.
 """
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 from collections.abc import Iterable, Sequence
@@ -23,6 +21,7 @@ from urllib.parse import quote
 from outlive.durable import replace_file
 from outlive.errors import Misuse
 from outlive.limits import AUTHORITY_DAYS, CERTIFICATE_DAYS
+from outlive.paths import exists, matching
 from outlive.transport.tls import ANY_REPLICA, replica_uri
 from outlive.types import ReplicaId
 
@@ -87,7 +86,7 @@ def _add(directory: Path, name: str, hosts: Sequence[str], days: float) -> list[
 def renew(directory: Path, days: float = CERTIFICATE_DAYS) -> list[Path]:
     """Issue every certificate in `directory` again, and return them. Raises `Misuse` without an authority."""
     authority = _load(directory, _AUTHORITY)
-    names = sorted(path.stem for path in directory.glob("*.pem") if path.stem != _AUTHORITY)
+    names = sorted(path.stem for path in matching(directory, "*.pem") if path.stem != _AUTHORITY)
     for name in names:
         present, _ = _load(directory, name)
         _issue(directory, name, _alternative_names(present), days, authority)
@@ -206,7 +205,7 @@ def _prepare(directory: Path, names: Iterable[str]) -> None:
         raise Misuse(f"directory can't be made: {error.strerror} - {directory}", "give another") from error
     for name in names:
         for path in (directory / f"{name}.pem", directory / f"{name}.key"):
-            if path.exists():
+            if exists(path):
                 raise Misuse(f"is there already - {path}", "see `outlive tls renew`, or give another directory")
 
 

@@ -1,7 +1,5 @@
 """The verbs of `outlive tls`: certificates for replicas on several machines."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Annotated
 
@@ -9,6 +7,7 @@ import typer
 
 from outlive import limits
 from outlive.types import ReplicaId
+lazy from outlive.ops import tls
 
 app = typer.Typer(no_args_is_help=True, help="Make the certificates by which replicas know each other.")
 
@@ -26,8 +25,6 @@ def init(
     directory: Directory = Path("tls"),
 ) -> None:
     """Make an authority, and certificates for every replica and for the operator's tools."""
-    from outlive.ops import tls
-
     _print(tls.init(directory, cluster, [ReplicaId(number) for number in range(1, replicas + 1)], host, days))
 
 
@@ -39,16 +36,12 @@ def add(
     directory: Directory = Path("tls"),
 ) -> None:
     """Make a certificate for one more replica."""
-    from outlive.ops import tls
-
     _print(tls.add(directory, ReplicaId(replica), host, days))
 
 
 @app.command()
 def renew(days: Days = limits.CERTIFICATE_DAYS, directory: Directory = Path("tls")) -> None:
     """Make all certificates anew, under the same authority; running replicas take them up by themselves."""
-    from outlive.ops import tls
-
     _print(tls.renew(directory, days))
 
 

@@ -1,7 +1,5 @@
 """A run of its own for whoever shows or tries something: on free ports, with data that nobody needs afterwards."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

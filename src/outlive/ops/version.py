@@ -6,8 +6,6 @@ refused (`admission.Admission`) while there is anything that may have to be exec
 for all of the log, it is dropped, since a newcomer, or a copy whose snapshot fails, would execute it all the same.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import functools
@@ -36,6 +34,7 @@ from outlive.durable import (
 from outlive.errors import StorageBroken
 from outlive.ordering import Delivered
 from outlive.ordering.history import History
+from outlive.paths import exists, is_file, is_symlink, matching
 from outlive.replica import answers_directory, misread
 from outlive.replica.difference import Difference, first_difference
 from outlive.replica.histories import EMPTY_LOG, extend_log_digest
@@ -107,7 +106,7 @@ class Stopped(NamedTuple):
     @property
     def has_run(self) -> bool:
         """Whether a sidecar has left its data here."""
-        return (self.directory / MARKER_NAME).exists()
+        return exists(self.directory / MARKER_NAME)
 
     @property
     def is_outvoted(self) -> bool:
@@ -302,7 +301,7 @@ class Stopped(NamedTuple):
 
 def unused(directory: Path, stem: str) -> Path:
     """Return the next of `stem-1`, `stem-2` and so on. No gap is filled, for the highest is taken for the latest."""
-    endings = (path.name.removeprefix(f"{stem}-") for path in directory.glob(f"{stem}-*"))
+    endings = (path.name.removeprefix(f"{stem}-") for path in matching(directory, f"{stem}-*"))
     return directory / f"{stem}-{max(map(int, filter(str.isdecimal, endings)), default=0) + 1}"
 
 
@@ -313,10 +312,10 @@ def drop_place(home: Path, old_project: Path, *, contract: bool) -> str:
     files that are gone.
     """
     place = home / "place"
-    if not contract and (home / "app").exists():  # the next run may be in `contract`, before this one has emptied it
+    if not contract and exists(home / "app"):  # the next run may be in `contract`, before this one has emptied it
         mark_for_rebuild(home)
         remove_tree(home / "app")
-    if not (contract and place.exists() and (strays := Place(place, old_project).strays())):
+    if not (contract and exists(place) and (strays := Place(place, old_project).strays())):
         discard_tree(place)
         return ""
     kept = _put_state_aside(home)
@@ -346,7 +345,7 @@ def _put_state_aside(home: Path) -> Path:
 def move_own_state(home: Path, to: Path) -> None:
     """Move the directories of a replica's service away, and have it rebuilt."""
     mark_for_rebuild(home)
-    for own in filter(Path.exists, (home / "app", home / "place")):  # the place last: it tells that this is to be done
+    for own in filter(exists, (home / "app", home / "place")):  # the place last: it tells that this is to be done
         _move(own, to / own.name)
     fsync_path(home)
 
@@ -386,7 +385,7 @@ def keep_file_times(draft: Path, version: Version, known: Mapping[str, int]) -> 
     times = {}
     for name, digest in version.files.items():
         file, key = draft / name, f"{digest} {name}"
-        if file.is_file() and not file.is_symlink():
+        if is_file(file) and not is_symlink(file):
             times[key] = known.get(key, file.stat().st_mtime_ns)
             os.utime(file, ns=(times[key], times[key]))
     return times
@@ -399,10 +398,10 @@ def replace_project(project: Path, draft: Path, homes: Iterable[Path]) -> str:
     one that it has not written to is made anew. Any other may hold its state, and is not touched.
     """
     touched = Place(draft, project).strays()
-    hidden = (name for name in touched if project.exists() and "/." in f"/{os.path.dirname(name)}")
+    hidden = (name for name in touched if exists(project) and "/." in f"/{os.path.dirname(name)}")
     changed = [name for name in hidden if _contents(project / name) != _contents(draft / name)]
     for place in (home / "place" for home in homes):
-        if touched and place.exists() and not Place(place, project).strays():
+        if touched and exists(place) and not Place(place, project).strays():
             discard_tree(place)
     sync_file_system(draft)  # the next run's cross-check starts the service from it, also after a power cut
     discard_tree(project)
@@ -413,9 +412,9 @@ def replace_project(project: Path, draft: Path, homes: Iterable[Path]) -> str:
 
 def _contents(path: Path) -> Path | str | None:
     """Return what stands for a link or a file. Times don't count: a build writes the same files again."""
-    if path.is_symlink():
+    if is_symlink(path):
         return path.readlink()
-    return file_hash(path) if path.is_file() else None
+    return file_hash(path) if is_file(path) else None
 
 
 def _listed(names: Sequence[str]) -> str:

@@ -4,8 +4,6 @@ On a terminal the table stays at the bottom and the lines scroll above it; elsew
 Symbols say what colours say. NO_COLOR is honoured, `--color always` overrules it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import queue

@@ -4,8 +4,6 @@ They wait in the queue of one listening socket. All sidecars have it from the su
 while they are ready, so nobody has to hand them over. When that takes too long, they are refused here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

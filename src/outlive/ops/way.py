@@ -1,7 +1,5 @@
 """What a sidecar wants of either way to replicate a service: `ByRequests` or `ByFiles`."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Coroutine
 from typing import Any, Protocol

@@ -5,8 +5,6 @@ connection, one cut short, 503, 504, 409) it sends the same write with the same 
 acknowledged. So the counter must end at exactly the number of acknowledged writes.
 """
 
-from __future__ import annotations
-
 import http.client
 import threading
 import time
@@ -94,7 +92,7 @@ def is_acknowledged(connection: http.client.HTTPConnection, key: str) -> bool:
         connection.request("POST", "/integer", BODY, {"Content-Type": "application/json", "Idempotency-Key": key})
         response = connection.getresponse()
         response.read()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         connection.close()
         return False
     return response.status == 201

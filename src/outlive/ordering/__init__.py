@@ -9,8 +9,6 @@ stands for is trimmed, and a replica that needs it again starts from a snapshot.
   thread that makes it durable, `repair` mends it from peers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 

@@ -10,8 +10,6 @@ what replicas tell each other about a command in question. Before a commit could
 nothing more is taken from peers either. A disk that has become slow keeps no leader.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Recent batches are kept in memory, where the apply loop and peers just behind fi
 store. Of every slot after the base, the index it ends with is kept: 8 bytes each.
 """
 
-from __future__ import annotations
-
 from array import array
 
 from outlive import limits

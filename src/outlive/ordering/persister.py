@@ -4,8 +4,6 @@ One thread, one transaction at a time. While a transaction is on its way to the 
 next group: that is the whole of group commit. A failed commit is reported once, and nothing after it is ever attempted.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

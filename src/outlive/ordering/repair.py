@@ -9,8 +9,6 @@ whole here, since their logs may be damaged too. A slot that no peer has whole, 
 snapshot here covers it, is lost: the process ends and names it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

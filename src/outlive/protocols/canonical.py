@@ -8,8 +8,6 @@ What every copy executes asks for no compression: gzip writes the time into its 
 Nor does it ask for several ranges of bytes.
 """
 
-from __future__ import annotations
-
 from outlive.protocols.fields import HOP_BY_HOP, INTERNAL, Field, field_lines
 from outlive.protocols.requests import Request
 from outlive.types import Call

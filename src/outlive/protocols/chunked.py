@@ -5,14 +5,11 @@ speaks of framing is refused. All bytes that are not content are bounded over th
 crumb of content can't be wrapped in a flood.
 """
 
-from __future__ import annotations
-
 import re
 
 from outlive.protocols.fields import TOKEN, Malformed, check_field_line, next_line
 
-# Each choice below is decided by one octet, so backtracking stays linear. Possessive groups would say so, but Python
-# before 3.11.5 matches them wrongly when there is a choice inside (python/cpython#106052).
+# Each choice below is decided by one octet, so backtracking stays linear.
 _QUOTED = rb'"(?:[\t \x21\x23-\x5b\x5d-\x7e\x80-\xff]|\\[\t\x20-\x7e\x80-\xff])*"'
 _EXTENSION = b";" + TOKEN + b"(?:=(?:" + TOKEN + b"|" + _QUOTED + b"))?"
 _SIZE_LINE = re.compile(b"([0-9A-Fa-f]{1,16})((?:" + _EXTENSION + rb")*)\r\n")

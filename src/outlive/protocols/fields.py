@@ -8,8 +8,6 @@ Refused, where RFC 9112 leaves a choice: bare CR or LF, obs-fold, whitespace aro
 values, leading zeros, signs and lists in Content-Length, any Transfer-Encoding but one exact `chunked`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

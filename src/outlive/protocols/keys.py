@@ -4,8 +4,6 @@ A key belongs to whoever brought it: the fields of a scope tell clients apart, a
 else by the same key.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ it is; `title` and `hint` are for people and may change. Nothing a client sent i
 that `not_deterministic` names.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from outlive.types import Outcome
@@ -47,5 +45,5 @@ def code_of(outcome: Outcome) -> str:
     """Return the code of an answer that `problem` has made; nothing for any other."""
     try:
         return msgspec.json.decode(outcome.body, type=_Problem).code if outcome.head.startswith(_HEAD) else ""
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):  # a service may send the same fields
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:  # a service may send the same fields
         return ""

@@ -8,8 +8,6 @@ Refused: every ambiguity of framing, Host or target; CONNECT and TRACE; versions
 expectations than 100-continue; field names that gateways of the CGI family would mistake for one that we judge.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from ipaddress import IPv6Address

@@ -6,8 +6,6 @@ says 101 to a request that asked for no upgrade, or exceeds the bounds is not re
 asked for is an outcome without a body, and what follows it is nobody's here (`take_rest`).
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections import deque

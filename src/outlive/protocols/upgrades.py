@@ -8,8 +8,6 @@ for what a proxy takes for a tunnel and a server for requests is a way to smuggl
 A stream of server-sent events is passed on in the same way, but one way only: its server still takes requests.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 

@@ -4,8 +4,6 @@ Else overload never ends. The service is then occupied with commands that nobody
 come again with new ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 ADMISSION_SHARE = 0.8

@@ -37,8 +37,6 @@ A message starts no later than what is not agreed yet. So it can be understood b
 repeated or late. What a copy answered after a wrong answer rests on that, and does not count once that is known.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -51,8 +51,6 @@ A copy that has lost its answer and hears only of failures is rebuilt and asked 
 either, it stands before the command until the others agree, or an operator decides (`Suspects.try_report`).
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Collection, Iterable

@@ -3,14 +3,13 @@
 A running replica's `Majority` owns it.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable
 from pathlib import Path
 
 from outlive.durable import fsync_path
 from outlive.errors import StorageBroken
+from outlive.paths import exists
 from outlive.replica.answers import AnswerDigest
 from outlive.replica.kept_ledger import OUTVOTED, Held, KeptLedger, cut_file, refuse_if_missing
 from outlive.replica.last_call import FILE_NAME as LAST_CALL
@@ -32,18 +31,18 @@ def kept_answers(directory: Path, noise: Iterable[str]) -> KeptLedger | None:
     """Return the ledger of a stopped replica. None if it can't start with that: its sidecar says why."""
     try:
         return KeptLedger(directory / LEDGER, AnswerDigest(noise).kind, first_life=False)
-    except (StorageBroken, OSError):
+    except StorageBroken, OSError:
         return None
 
 
 def is_outvoted(directory: Path) -> bool:
     """Say whether a stopped replica is known to have another log than most."""
-    return (directory / LEDGER).with_suffix(OUTVOTED).exists()
+    return exists((directory / LEDGER).with_suffix(OUTVOTED))
 
 
 def has_left_out(directory: Path) -> bool:
     """Say whether a replay at a stopped replica has left out a command that had failed."""
-    return (directory / LEFT_OUT).exists()
+    return exists(directory / LEFT_OUT)
 
 
 def forget_lost_answers(held: Held, directory: Path, noise: Iterable[str]) -> None:

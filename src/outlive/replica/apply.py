@@ -22,8 +22,6 @@ When the service ends, and when another has started:
 What this replica has answered, agreed on, suspected or reported outlasts all of these. It is held to that.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from hashlib import blake2b

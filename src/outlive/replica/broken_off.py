@@ -13,8 +13,6 @@ To ask whether a command had its effect, use `service_status` of its outcome, or
 is told is `outcome.status`, or `client_status` of the digest.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from outlive.limits import RESPONSE_BODY_BYTES_MAX

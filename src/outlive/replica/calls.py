@@ -4,8 +4,6 @@ A call ends in an `Outcome`, or in a `CallFailed` that tells its `Fate`. What fo
 decide. Servers differ in when they close a connection and in what they leave on it: that is dealt with here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum
@@ -16,7 +14,7 @@ import re
 import socket
 from collections import deque
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 from outlive import limits
 from outlive.protocols.fields import SAFE_METHODS, HttpLimits
@@ -74,8 +72,6 @@ class CallFailed(NamedTuple):
 
 Answer = Outcome | CallFailed
 
-P = TypeVar("P", bound=asyncio.Protocol)
-
 
 @functools.lru_cache(maxsize=64)  # most services answer with one of a few heads
 def _may_send_more(status: int, head: bytes) -> bool:
@@ -97,7 +93,7 @@ def _left_in(transport: asyncio.Transport) -> bytes:
     return b"".join(pieces)
 
 
-async def connect(
+async def connect[P: asyncio.Protocol](
     address: tuple[str, int], factory: Callable[[], P], may_wait: Callable[[], bool] = lambda: False
 ) -> P | CallFailed:
     """Return a new connection to the service, or how that failed: nothing was sent.

@@ -13,8 +13,6 @@ Reads go on, unless they need a write that is held back. A checkpoint that fails
 comes in its turn: the log is still there. Only if it may have ended the service does the next come later: `Respite`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math
@@ -25,6 +23,7 @@ import structlog
 
 from outlive import limits
 from outlive.errors import Misbehaviour, OutliveError, StorageBroken
+from outlive.paths import exists
 from outlive.replica.apply import Applier, Mark
 from outlive.replica.drivers import StateDriver
 from outlive.replica.notes import FOR_EVER
@@ -197,7 +196,7 @@ class Checkpoints:
 
     def has_snapshot_at(self, index: Index | None) -> bool:
         """Say whether the newest one was taken there, and nobody has removed its file."""
-        return any(one.index == index and one.path.exists() for one in self._store.held[:1])
+        return any(one.index == index and exists(one.path) for one in self._store.held[:1])
 
     @property
     def _halted(self) -> bool:

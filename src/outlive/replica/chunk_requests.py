@@ -6,8 +6,6 @@ order; the others hold snapshots of other indices, may have many all the same, a
 were missing in a row. What is not answered in time is asked of whoever is free next.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable

@@ -14,8 +14,6 @@ it may be wrong at all copies alike: a service that got SIGTERM with its sidecar
 No write is made up, and no stand-in gets one twice. The service could pass it on to the world outside.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -317,7 +315,7 @@ class _Check(NamedTuple):
         def between(one: Replay, other: Replay) -> list[Difference]:
             return self.stand_in.all_between(one.state, other.state)
 
-        first, second = map(between, straight, restarted)
+        first, second = map(between, straight, restarted, strict=True)
         counted = (_patterns(first) & _patterns(second)) - _patterns(between(*straight) + between(*restarted))
         if counted:
             counted -= _patterns(between(straight[0], await self.stand_in.carry_on(straight[0].state)))

@@ -8,8 +8,6 @@ deadline comes (promise P6 in README.md): 503 `not_proposed` if the command neve
 `outcome_unknown` with the request id. It hears so sooner where another replica can do better: see `_sweep`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import deque

@@ -8,8 +8,6 @@ Databases are opened, and whole documents held in memory: this is work for a pro
 any of it, so nothing in a state may end a comparison, keep it busy for long, or have it touch a file elsewhere.
 """
 
-from __future__ import annotations
-
 import filecmp
 import fnmatch
 import glob
@@ -32,6 +30,7 @@ import msgspec
 from outlive import limits
 from outlive.durable import attributes, real_path, walk
 from outlive.errors import encodable
+from outlive.paths import exists, is_dir, is_file, is_symlink
 from outlive.replica.drivers import DirectoryDriver
 from outlive.storage.snapshot_file import Snapshot
 
@@ -144,7 +143,7 @@ def differences(one: Snapshot, other: Snapshot, room: Path, ignored: Sequence[st
         else:
             with place.open("wb") as file:
                 file.writelines(snapshot.service())
-    found = _of_directories(*places, ignored) if places[0].is_dir() else _of_files("", *places, ignored)
+    found = _of_directories(*places, ignored) if is_dir(places[0]) else _of_files("", *places, ignored)
     yield from (_shown(place) for place in found if not _is_ignored(place, ignored))
 
 
@@ -207,7 +206,7 @@ def _of_directories(one: Path, other: Path, ignored: Sequence[str]) -> Iterator[
 
 
 def _is_same_file(one: Path, other: Path) -> bool:
-    exist = os.path.exists(one), os.path.exists(other)  # `Path.exists` raises if "-journal" makes a name too long
+    exist = os.path.exists(one), os.path.exists(other)  # `exists` raises if "-journal" makes a name too long
     return filecmp.cmp(one, other, shallow=False) if all(exist) else not any(exist)
 
 
@@ -219,9 +218,9 @@ def _of_metadata(name: str, one: Path, other: Path) -> Iterator[Difference]:
 
 
 def _kind(path: Path, root: Path) -> str:
-    if path.is_symlink():
+    if is_symlink(path):
         return f"link to {os.readlink(path).removeprefix(str(root.absolute()))}"
-    return "directory" if path.is_dir() else "file" if path.exists() else ""
+    return "directory" if is_dir(path) else "file" if exists(path) else ""
 
 
 def _of_files(name: str, one: Path, other: Path, ignored: Sequence[str]) -> Iterator[Difference]:
@@ -233,7 +232,7 @@ def _of_files(name: str, one: Path, other: Path, ignored: Sequence[str]) -> Iter
         return
     try:
         yield from _of_documents(name, _text(one), _text(other), ignored)
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         yield from _of_bytes(name, one, other)
 
 
@@ -259,7 +258,7 @@ class _Text(bytes):
 
 def _is_database(path: Path) -> bool:
     """Say whether this is one that can be opened without harm to any file outside its directory."""
-    if path.is_symlink() or not path.is_file():
+    if is_symlink(path) or not is_file(path):
         return False
     with path.open("rb") as file:
         if file.read(len(_SQLITE)) != _SQLITE:
@@ -296,7 +295,7 @@ def _of_databases(name: str, one: Path, other: Path) -> Iterator[Difference]:
                 database.execute("PRAGMA writable_schema = ON")  # skips what only the service's newer SQLite can parse
                 database.execute("PRAGMA schema_version").fetchall()  # now closing it moves its log into its bytes
             yield from _of_schemas(name or WHOLE, first, second)
-    except (sqlite3.Error, UnicodeDecodeError):
+    except sqlite3.Error, UnicodeDecodeError:
         yield from _of_bytes(name, one, other)
 
 
@@ -477,7 +476,9 @@ def _of_lists(where: str, one: list[Any], other: list[Any], ignored: Sequence[st
         yield Difference(where or WHOLE, "", CHANCE, "one" if len(one) > len(other) else "other")
         return
     pairs = [(number, number) for number in range(len(one))]
-    if sum(map(operator.ne, one, other)) > 1:  # one item can't move alone, and sorting at every depth is slow
+    if (
+        sum(map(operator.ne, one, other, strict=True)) > 1
+    ):  # one item can't move alone, and sorting at every depth is slow
         ours, theirs = ([json.dumps(_sorted(item), sort_keys=True) for item in items] for items in (one, other))
         if ours != theirs and sorted(ours) == sorted(theirs):
             if ignored and _is_equal_in_place(where, one, other, ignored):

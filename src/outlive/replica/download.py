@@ -9,8 +9,6 @@ Nothing is used before its hash was checked. What a peer sends wrong costs it th
 broken off, be it by the death of this process, goes on where it was, even under a newer manifest.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

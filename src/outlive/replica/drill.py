@@ -17,8 +17,6 @@ copies are checked only as the peer. As a rule the peer is whoever offers a snap
 would never be checked. Therefore a drill waits for a peer that is overdue (`_overdue`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os
@@ -35,6 +33,7 @@ from outlive import limits
 from outlive.durable import remove_tree
 from outlive.errors import NetworkRefused
 from outlive.ordering import Delivered, Ordering
+from outlive.paths import matching
 from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.drivers import SLOW_RESTORE_HINT
 from outlive.replica.transfer import Transfer
@@ -379,7 +378,7 @@ def _link_snapshots(home: Path, *snapshots: Snapshot) -> None:
 
 def copied_log(work: Path) -> list[Delivered]:
     """Return the log that a drill was given."""
-    parts = (path.read_bytes() for path in sorted(work.glob(f"*{_PART}")))
+    parts = (path.read_bytes() for path in matching(work, f"*{_PART}"))
     return [entry for part in parts for entry in msgspec.msgpack.decode(part, type=list[Delivered])]
 
 

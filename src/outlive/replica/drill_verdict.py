@@ -21,8 +21,6 @@ Every difference counts, unless the operator has named its place. Nothing here c
 time of creation that the restore has lost, or a set from a queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence

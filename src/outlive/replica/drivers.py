@@ -12,8 +12,6 @@ What goes wrong on the service's side is `Misbehaviour`, on the disk's OSError. 
 or a directory, of which nothing is known: it has to be replaced by a fresh one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import itertools
@@ -33,6 +31,7 @@ from outlive import limits
 from outlive.addresses import split_address
 from outlive.durable import attributes, below, fsync_path, real_path, remove_tree, walk
 from outlive.errors import Misbehaviour
+from outlive.paths import exists
 from outlive.replica.processes import MARK, Processes
 
 NO_ROUTE_HINT = "add a GET that gives out all state, and a PUT that takes it back: see docs/new-version.md"
@@ -379,7 +378,7 @@ class DirectoryDriver:
                 _extract(archive, fresh, self._directory.absolute())
         except tarfile.TarError as error:
             raise Misbehaviour(f"the state is no tar archive: {error}") from error
-        if self._directory.exists():
+        if exists(self._directory):
             self._directory.rename(old)
         fresh.rename(self._directory)
         fsync_path(self._directory.parent)

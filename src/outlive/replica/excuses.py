@@ -8,8 +8,6 @@ now, the operator has to accept it as *lost*, and a success no longer counts eit
 `rulings` reads from the log what is excused, so nothing here is on disk.
 """
 
-from __future__ import annotations
-
 from outlive.replica.answers import DIGEST_BYTES, excused
 from outlive.types import Index
 

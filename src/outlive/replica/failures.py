@@ -12,8 +12,6 @@ had just that call. In all other cases `recovery` rebuilds the copy, and here is
 A `contract` service may have stored the command before it failed. So `starter` first asks the next one for its index.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -7,8 +7,6 @@ The reads that were sent beside it are held back too, and so are all if somebody
 little: a read is let through again as soon as a client sends it, though one more failure is enough then.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

@@ -7,8 +7,6 @@ The period begins when the copy is first ready with that version. It is kept in 
 often than it lasts would never cut its log.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Halts: where in the log everything is set aside, since the copies differ, until an operator has writes go on."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

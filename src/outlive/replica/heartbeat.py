@@ -16,8 +16,6 @@ A write that waits shows a hang by itself: see `failures`.
     `Heartbeat`, by `gives_sign`   once a second              any status          a hang-up
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -13,8 +13,6 @@ Nothing is compared where copies are known to differ: `rulings` deal with that.
 requests it covers what the other can't: a `contract` copy forgets its answers at each restart.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable

@@ -19,8 +19,6 @@ do. Only a rest gives that, a time in which the service is sent nothing:
 A command under inquest is no suspect (see `suspects`). Nothing here sets it aside: only an operator may.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 from collections import deque

@@ -27,8 +27,6 @@ There are five ways to write it:
     `close`            at an orderly stop                  all anew, marked as complete   always
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import struct
@@ -43,6 +41,7 @@ import structlog
 
 from outlive.durable import fsync_path, replace_file
 from outlive.errors import StorageBroken
+from outlive.paths import exists
 from outlive.replica.answers import (
     DIGEST_BYTES,
     FORMAT,
@@ -271,7 +270,7 @@ class KeptLedger(Ledger):
     def _load(self) -> None:
         """Take what the file tells, up to where it ends or was not written wholly. Raises StorageBroken."""
         refuse_if_outvoted(self.outvoted)
-        is_current = self._path.exists()
+        is_current = exists(self._path)
         try:
             data = (self._path if is_current else self._outdated).read_bytes()
         except FileNotFoundError:
@@ -314,14 +313,15 @@ class KeptLedger(Ledger):
 def _read_head(data: bytes) -> tuple[bytes, bytes, int, int, int, int]:
     """Return its fields, and its length. A damaged head passes for an old one, but then no change is found after it."""
     if data.startswith(_CRC.pack(crc32(data[: _HEAD.size])), _HEAD.size):
-        return *_HEAD.unpack_from(data), _HEAD.size + _CRC.size
+        kind, cache, forgotten, written, synced = _HEAD.unpack_from(data)
+        return kind, cache, forgotten, written, synced, _HEAD.size + _CRC.size
     kind, cache, forgotten = _OLD_HEAD.unpack_from(data.ljust(_OLD_HEAD.size))
     return kind, cache, forgotten, _OLD_HEAD.size, _OLD_HEAD.size, _OLD_HEAD.size
 
 
 def refuse_if_missing(path: Path) -> None:
     """Raise StorageBroken if there is no file. A replica writes one before its log gets the first slot."""
-    if not (path.exists() or path.with_suffix(_OUTDATED).exists()):
+    if not (exists(path) or exists(path.with_suffix(_OUTDATED))):
         raise StorageBroken(f"this replica has a log, but its record of answers is gone - {path}", _REJOIN)
 
 

@@ -15,8 +15,6 @@ ready, and only for commands that are not agreed. Those go to the service alone.
 There is no fsync. The file only raises a suspicion: what a copy may report is told by its ledger.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -4,8 +4,6 @@ They are kept for the operator, as part of what all copies agree on, and so of e
 The newest LETTERS_MAX are kept.
 """
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -6,10 +6,9 @@ socket on which the service listens: so these are the service, and the end of an
 end when their work is done, hold none.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
+import ctypes
 import glob
 import os
 import time
@@ -28,6 +27,8 @@ LATE_WORKER_SECONDS = 0.25
 """How often a service is looked at for new workers. One that is younger may be a short job, and waits a look."""
 _NODE_WORKER = "NODE_UNIQUE_ID"
 """In the environment of those that Node's cluster module starts, as pm2 does: the first process listens for them."""
+_LIBC = ctypes.CDLL(None, use_errno=True)
+_SYS_PIDFD_OPEN = 434
 
 
 def listening(pids: Iterable[int]) -> dict[int, set[Address]]:
@@ -152,8 +153,8 @@ class Lives:
         try:
             if pid not in self._stat_files:
                 self._stat_files[pid] = os.open(f"/proc/{pid}/stat", os.O_RDONLY)
-            descriptor = self._descriptors[pid] = os.pidfd_open(pid)
-        except (FileNotFoundError, ProcessLookupError):
+            descriptor = self._descriptors[pid] = _pidfd_open(pid)
+        except FileNotFoundError, ProcessLookupError:
             self.ended.set()
         else:
             self._loop.add_reader(descriptor, self.end)
@@ -226,7 +227,7 @@ def _stat(pid: int) -> list[bytes]:
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
             return _read_stat(file.fileno())
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return _DEAD
 
 
@@ -242,3 +243,11 @@ _DEAD = [b"X", *[b"0"] * _STACK]
 _STAT_BYTES = 4096
 _PF_EXITING = 4
 """A flag of the kernel's (include/linux/sched.h), set before a process lets go of its files."""
+
+
+def _pidfd_open(pid: int) -> int:
+    """A Python that was built for old kernels, as conda's is, lacks `os.pidfd_open`."""
+    descriptor: int = _LIBC.syscall(*map(ctypes.c_long, (_SYS_PIDFD_OPEN, pid, 0)))
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor

@@ -16,8 +16,6 @@ A ready path does not count for a command in doubt: it may not cover all that th
 A service is young for WARM_UP_SECONDS from its start, and the pause before its first command counts as well.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from outlive import limits

@@ -8,8 +8,6 @@ It also sees to what a copy must know after a crash: its `last_call`, and for a 
 `wrong_mark`. It writes them around each command; `wrong_mark` lists who else sets that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections import deque
@@ -24,6 +22,7 @@ from outlive import limits
 from outlive.durable import fsync_path
 from outlive.errors import StorageBroken
 from outlive.ordering import Ordering
+from outlive.paths import exists
 from outlive.replica.agreement import Agreement
 from outlive.replica.answers import (
     NOT_EXECUTED,
@@ -172,7 +171,7 @@ class Majority:
         self.digest_of = AnswerDigest(options.noise, options.places)
         self.ahead = LogAhead(ordering)
         self.directory = directory
-        if not directory.exists():
+        if not exists(directory):
             directory.mkdir()
             fsync_path(directory.parent)
         ledger = self._ledger = KeptLedger(directory / LEDGER, self.digest_of.kind, first_life=options.first_life)

@@ -4,10 +4,7 @@ A full disk or a damaged file is a warning here, and the sidecar goes on. A file
 something else happens is no memo (see `wrong_mark`).
 """
 
-from __future__ import annotations
-
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 import structlog
@@ -16,10 +13,8 @@ from outlive.durable import replace_file
 
 log = structlog.get_logger(room="replica")
 
-T = TypeVar("T")
 
-
-def read_memo(file: Path, kind: type[T]) -> T | None:
+def read_memo[T](file: Path, kind: type[T]) -> T | None:
     """Return what the file holds; None if it is missing or can't be read."""
     try:
         return read_memo_or_raise(file, kind)
@@ -28,7 +23,7 @@ def read_memo(file: Path, kind: type[T]) -> T | None:
         return None
 
 
-def read_memo_or_raise(file: Path, kind: type[T]) -> T | None:
+def read_memo_or_raise[T](file: Path, kind: type[T]) -> T | None:
     """As `read_memo`, but raise OSError if the disk fails: the file may be sound."""
     try:
         return msgspec.json.decode(file.read_bytes(), type=kind)

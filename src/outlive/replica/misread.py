@@ -5,8 +5,6 @@ would pass by luck. So all snapshots of that version stay in doubt, at all repli
 operator ignores that read. A version that mends the export can't tell what the old ones lack, so it doubts them too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -6,8 +6,6 @@ says may concern a command before it, so it has to be known before that is execu
 The same reading tells who votes at which index.
 """
 
-from __future__ import annotations
-
 import asyncio
 import bisect
 from collections.abc import Callable

@@ -29,8 +29,6 @@ that can't be emptied has no second replay. It is spared the failures that it ha
 (`Starter._leave_out_failures`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from itertools import takewhile
 from typing import NamedTuple

@@ -10,8 +10,6 @@ earliest snapshot goes first, since an export may leave state out. Among those, 
 first. If just one copy is wrong, it is one of the two that differ, so the third is right.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The options of one copy. A stand-in gets them whole, so that it treats the service as the living copy does."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

@@ -3,21 +3,20 @@
 It may hold the only trace of writes that were answered. Started again, it would take a peer's snapshot in their place.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import structlog
 
 from outlive.durable import replace_file
 from outlive.errors import LogsDiffer
+from outlive.paths import exists
 
 log = structlog.get_logger(room="replica")
 
 
 def refuse_if_outvoted(marker: Path) -> None:
     """Raise LogsDiffer if an earlier life of this replica has left the marker."""
-    if marker.exists():
+    if exists(marker):
         raise LogsDiffer(f"{marker.read_text()} (delete {marker} to have that checked again)")
 
 

@@ -1,7 +1,5 @@
 """What replicas tell each other of their answers, and the last that was heard of a peer."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from statistics import median_low
 from typing import Protocol

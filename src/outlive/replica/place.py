@@ -4,8 +4,6 @@ Unless it keeps its own state (`lasting`), the directory is made anew at each st
 snapshot and the log, and files that were left over would make this copy differ from the others.
 """
 
-from __future__ import annotations
-
 import errno
 import filecmp
 import os
@@ -18,6 +16,7 @@ from typing import NamedTuple
 
 from outlive.durable import attributes, copy_tree, remove_tree, sync_file_system, walk
 from outlive.errors import StorageBroken
+from outlive.paths import exists, is_file, is_symlink, matching
 
 CACHE = re.compile(r"__pycache__|\.(?:pytest|mypy|ruff|import_linter)_cache")
 """Directories that hold nothing but what can be made again. Another such name, as .session_cache, may hold state."""
@@ -38,7 +37,7 @@ class Place(NamedTuple):
         """See that all is there for a start, as for the first one if `anew`. Blocks. Raises StorageBroken."""
         try:
             for directory, contents in ((self.directory, self.template), (self.state_dir, None)):
-                if directory is not None and (anew or not (self.lasting and directory.exists())):
+                if directory is not None and (anew or not (self.lasting and exists(directory))):
                     _refuse_link(directory)
                     _make(directory, contents, durable=self.lasting)
         except OSError as error:
@@ -49,7 +48,7 @@ class Place(NamedTuple):
 
     def uses_state_dir(self) -> bool:
         """Say whether the service has put anything there. If not, its state may be where nobody here can empty it."""
-        return self.state_dir is not None and any(self.state_dir.glob("*"))
+        return self.state_dir is not None and any(matching(self.state_dir, "*"))
 
     def strays(self) -> list[str]:
         """Name the files and directories that the service changed in its working directory, caches left out."""
@@ -73,7 +72,7 @@ def _rewritten(names: Iterable[str], directory: Path, template: Path) -> Iterato
     No service can set a ctime. So only what was touched since the directory was made has to be read.
     A directory that is renamed gets a new one, and the files in it don't.
     """
-    made = _stamp(directory).stat().st_mtime_ns if _stamp(directory).exists() else 0
+    made = _stamp(directory).stat().st_mtime_ns if exists(_stamp(directory)) else 0
     filecmp.clear_cache()  # it goes by size and mtime, too
     touched = set()
     for name in sorted(names):  # parents first
@@ -85,9 +84,9 @@ def _rewritten(names: Iterable[str], directory: Path, template: Path) -> Iterato
 
 
 def _differ(one: Path, other: Path) -> bool:
-    if one.is_symlink():
+    if is_symlink(one):
         return one.readlink() != other.readlink()
-    return one.is_file() and not filecmp.cmp(one, other, shallow=False)
+    return is_file(one) and not filecmp.cmp(one, other, shallow=False)
 
 
 def _stamp(directory: Path) -> Path:
@@ -106,7 +105,7 @@ def _files(directory: Path) -> dict[str, tuple[object, ...]]:
     """Return kind, rights and attributes of all that is in there, by name; of files also size and time of change."""
     found: dict[str, tuple[object, ...]] = {}
     try:
-        for path in walk(directory, _is_cache) if directory.exists() else ():
+        for path in walk(directory, _is_cache) if exists(directory) else ():
             status = path.lstat()
             contents = () if stat.S_ISDIR(status.st_mode) else (status.st_size, status.st_mtime_ns)
             found[str(path.relative_to(directory))] = status.st_mode, attributes(path), *contents
@@ -125,7 +124,7 @@ def _is_cache(directory: Path) -> bool:
 
 def _refuse_link(directory: Path) -> None:
     """What a link leads to is not ours to empty."""
-    if directory.is_symlink():
+    if is_symlink(directory):
         what = f"the service's directory can't be made anew: it is a link - {directory}"
         raise StorageBroken(what, "remove the link, and have the service write only inside its directory")
 

@@ -13,8 +13,6 @@ A stop takes effect when a thread leaves the kernel. So no write is half done, a
 that moment would leave them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

@@ -4,8 +4,6 @@ A read barrier is asked for now and then, for that is what every linearizable re
 silences are elections, and change nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -8,8 +8,6 @@ The file is overwritten in place, without an fsync. After a power cut it may tel
 Only its first contents wait for the disk, or a power cut would leave it empty.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from pathlib import Path

@@ -10,8 +10,6 @@ hide a loss, so the service also has to answer some reads as before (see `sample
 A new version may change the state on purpose. But each copy migrates by itself, so all have to come to the same.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shlex

@@ -15,8 +15,6 @@ while a command is in question: that is tried alone, or a call that takes long c
 same reason the copy that tries it serves no stale reads meanwhile; others it refuses anyway, since it is not ready.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import re

@@ -7,8 +7,6 @@ It is still tried every few seconds, and with the longest pause in between if it
 mended, or an operator may accept what it does now.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import structlog

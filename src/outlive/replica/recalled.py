@@ -8,8 +8,6 @@ the sidecar ends before that.
 Nor does the ledger tell which server errors this copy has seen itself. Another file has the last one.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from outlive.replica.memos import remove_memo, write_memo

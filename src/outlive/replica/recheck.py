@@ -21,8 +21,6 @@ The case is kept in a file, and the next sidecar begins it anew: the service tha
 A status that says "try again later" opens none. It is an accident as a rule, and may pass between two starts.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Literal
 

@@ -20,8 +20,6 @@ Readiness also ends while the copy lags too far behind, so that clients are not 
 not wait. A ready copy that differs is `lagging`, too, during the scan before its rebuild (see `agreement`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -7,8 +7,6 @@ has not after TUNNEL_ENDING_SECONDS_MAX is for the owner to cut. Silence is no r
 exist is for TCP's keepalive to find out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

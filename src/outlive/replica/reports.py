@@ -1,7 +1,5 @@
 """What the reports about one command add up to, and the file with a replica's own. `rulings` says what they are for."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from pathlib import Path

@@ -22,18 +22,17 @@ There are five ways to an earlier start. Each has the store doubt the snapshot, 
     `start_early`    most of the others, which outvote this one    wrong                   all writes are refused
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple, NoReturn, TypeVar
+from typing import Any, NamedTuple, NoReturn
 
 import structlog
 
 from outlive import limits
 from outlive.errors import OutliveError, StorageBroken
 from outlive.ordering import Ordering
+from outlive.paths import exists
 from outlive.replica.drivers import StateDriver
 from outlive.replica.excuses import Excuses
 from outlive.replica.sessions import SessionTable
@@ -43,7 +42,6 @@ from outlive.types import Index, Slot
 
 log = structlog.get_logger(room="replica")
 
-T = TypeVar("T")
 UNCONFIRMED = "the state may differ from its snapshot, and no earlier start here is known to suit the service"
 UNCONFIRMED_HINT = (
     "check its data now, unless that is a migration; if a deploy has lost something, mend it and run with --keep-log"
@@ -303,7 +301,7 @@ class Restorer:
 
         A kill of the service would cost a replay from an earlier start, and have the next deploy refused.
         """
-        if snapshot.hash not in self._failed_once and snapshot.path.exists():
+        if snapshot.hash not in self._failed_once and exists(snapshot.path):
             self._failed_once.add(snapshot.hash)
             raise RestoreFailed(f"{why}; snapshot {snapshot.index} is tried once more")
 
@@ -398,7 +396,7 @@ class Restorer:
         """Return the session table as of the snapshot. Raises RestoreFailed."""
         return await self._using(snapshot, SessionTable.load, snapshot.sessions())
 
-    async def _using(self, snapshot: Snapshot, work: Callable[..., T], *what: Any) -> T:
+    async def _using[T](self, snapshot: Snapshot, work: Callable[..., T], *what: Any) -> T:
         """Do something with a snapshot's contents in a thread; a snapshot that fails in itself is put aside."""
         try:
             return await asyncio.to_thread(work, *what)
@@ -415,5 +413,5 @@ def _slot_of(snapshot: Snapshot | None) -> Slot:
 
 def _refuse_if_put_aside(snapshot: Snapshot) -> None:
     """The log may speak against a snapshot once it is chosen. That is no failure of the service, or of its driver."""
-    if not snapshot.path.exists():
+    if not exists(snapshot.path):
         raise RestoreFailed(f"snapshot {snapshot.index} was put aside meanwhile, so an earlier start is tried")

@@ -23,8 +23,6 @@ begins at 9 or by an operator: no writes go on until a note has compared all tha
 A copy still stands by an answer that it gave before the drop and that is not agreed yet, for only one of each counts.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import NamedTuple
 

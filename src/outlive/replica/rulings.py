@@ -18,8 +18,6 @@ When the copies' answers differ, everything after the command is set aside as we
 service does by chance can't be kept the same.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Callable
 from typing import NamedTuple

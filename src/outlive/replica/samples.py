@@ -7,8 +7,6 @@ So a snapshot holds some reads with the digests of their answers. Replicas tell 
 or a copy without clients would have none. A `contract` service gets no sample reads (`ops/compose.py` says why).
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import re
@@ -171,7 +169,7 @@ class Samples:
                             raise TimeoutError
                     if response.length and len(body) < limits.RESPONSE_BODY_BYTES_MAX:
                         raise http.client.IncompleteRead(b"")  # which `read1` does not; the service may be killed
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return 0, b""
         return response.status, _digest(bytes(body), response.headers.get_content_type())
 

@@ -6,8 +6,6 @@ memory. All that it has started is killed with it (see `processes`), by the next
 still listens on the port could be taken for the fresh service.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

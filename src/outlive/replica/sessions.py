@@ -11,8 +11,6 @@ that was submitted more than a window ago is refused too: the tombstone of its f
 key may come back much later in a new submission, so `tombstones` holds those of keys for much longer.
 """
 
-from __future__ import annotations
-
 import itertools
 import struct
 from collections import deque

@@ -13,8 +13,6 @@ It differs from a living copy in this:
 It blocks for long, so it all belongs in a process of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools
@@ -238,7 +236,7 @@ class StandIn:
         try:
             with Path(os.devnull).open("wb") as nowhere:
                 self._driver.capture(nowhere)
-        except (Misbehaviour, OSError):
+        except Misbehaviour, OSError:
             return
         what = "the snapshot driver finds a state where no service runs, so it would restore into the living copy"
         raise Misbehaviour(what, "have the hooks go by $HOST, $PORT and $OUTLIVE_STATE_DIR, and fail when that fails")

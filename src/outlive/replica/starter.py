@@ -14,8 +14,6 @@ got: `last`. It goes on from there, unless one of these holds. Then it is starte
 Up to `known`, this replica has seen what became of each command, in this life or an earlier one (`recalled`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 The question comes up with every connection to the service, so it goes to sock_diag(7): /proc/net/tcp is too slow.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import socket

@@ -31,8 +31,6 @@ Only `_mine` outlives the sidecar, and one suspect may (`last_call`). The note t
 but it is reported and set aside like a command (`Rulings._fail_retrial`).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from pathlib import Path

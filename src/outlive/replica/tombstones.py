@@ -6,8 +6,6 @@ in the order in which they came. The oldest block is forgotten as a whole, at th
 replica, or later by one that counts its answers for less (`Session.weight`).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Iterable
 

@@ -21,8 +21,6 @@ it: that never enters the store, so this copy can't start from it.
 None is fetched that is doubted or banned here (`_is_sound`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import deque

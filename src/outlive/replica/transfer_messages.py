@@ -1,7 +1,5 @@
 """What replicas say to each other about snapshots: offers, and the questions and answers of a download."""
 
-from __future__ import annotations
-
 import msgspec
 
 from outlive.replica.misread import Misread

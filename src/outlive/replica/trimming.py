@@ -15,8 +15,6 @@ damaged record of theirs is still in somebody's log. Others hold nothing back, a
     the version is new (`grace`)                          `is_in_grace`        cut
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 
@@ -24,6 +22,7 @@ import structlog
 
 from outlive import limits
 from outlive.ordering import Ordering
+from outlive.paths import exists
 from outlive.storage.snapshots import SnapshotStore
 from outlive.types import ReplicaId, Slot
 
@@ -81,7 +80,7 @@ class Trimmer:
         if self._store is not None and not waits:
             live = self._live()
             others = [live[member] for member in self._ordering.membership.members if member in live]
-            held = [snapshot for snapshot in self._store.held if snapshot.path.exists()]  # somebody may remove them
+            held = [snapshot for snapshot in self._store.held if exists(snapshot.path)]  # somebody may remove them
             own = [snapshot.slot for snapshot in held if snapshot.slot <= self._point()]
             proven = {snapshot.slot for snapshot in held if self._store.is_proven(snapshot.hash)}
             point = trim_point(own, others, proven)

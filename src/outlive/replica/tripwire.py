@@ -9,8 +9,6 @@ F_SETSIG in fcntl(2). Linux lets go of a dead process's descriptors from the hig
 above all sockets.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

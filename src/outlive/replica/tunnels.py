@@ -6,8 +6,6 @@ other answer is one like all others, and the last on its connection. There are o
 opened included. Nothing in them is saved or sent again: a client that loses its tunnel asks for another.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import cast

@@ -5,8 +5,6 @@ the last answer, so the loop is not asked in between. `calls` says how one ends.
 safe call that found a kept connection closed under it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import math

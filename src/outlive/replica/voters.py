@@ -11,8 +11,6 @@ Say that 1 and 2 have agreed on an answer while 3 was away. Either may go, but t
 disk. Else 3 would execute the command, and agree with itself on whatever it answers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from outlive.replica.answers import UNKNOWN, may_have_other_majority

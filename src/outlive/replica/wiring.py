@@ -45,8 +45,6 @@ Majority asks Applier what was `last_sent`, which decides whether a ruling has t
 The sidecar builds a `Copy` over real sockets, disks and processes; the simulator builds the same over modelled ones.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Callable, Coroutine
@@ -56,6 +54,7 @@ import structlog
 
 from outlive import limits
 from outlive.ordering import Ordering
+from outlive.paths import exists
 from outlive.replica.answers_directory import SINGLE_USE
 from outlive.replica.apply import Applier
 from outlive.replica.checkpoints import Checkpoints, Schedule
@@ -153,7 +152,7 @@ class Copy:
         ordering.keeps_up = lambda: self.recovery.ready or self.recovery.serves_stale
         ordering.spare_voters = lambda: majority.agreement.voters.spare(ordering.membership, ordering.last_index)
         self._single_use = options.answers / SINGLE_USE
-        self.lane.single_use = self._single_use.exists()
+        self.lane.single_use = exists(self._single_use)
         self.recovery.failures.on_single_use = self._keep_single_use
         if saving is not None and saving.read_back is not None:
             self.recovery.failures.on_service_failed = saving.read_back.samples.fatal.service_failed

@@ -24,8 +24,6 @@ So the mark has to outlive the sidecar.
     it answers that command, and is not known to differ             `Majority._prepare_for_crash`
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from pathlib import Path
@@ -34,6 +32,7 @@ import structlog
 
 from outlive import limits
 from outlive.durable import fsync_path, replace_file, with_checksum, without_checksum
+from outlive.paths import exists
 from outlive.types import Index
 
 log = structlog.get_logger(room="replica")
@@ -52,7 +51,7 @@ class WrongMark:
         self._file = directory / FILE_NAME
         self.at = _read(self._file)
         """The first command after which the copy may differ; 0 if there is none."""
-        self._kept = self.at if self._file.exists() else None
+        self._kept = self.at if exists(self._file) else None
         """What the file says. Even `clear` creates it, so that a disk without a free inode can still take a mark."""
 
     def set(self, index: Index) -> None:

@@ -6,8 +6,6 @@ be refused. A voter is taken away only if those who are whole are still a quorum
 has lost its majority.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

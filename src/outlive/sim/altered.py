@@ -1,7 +1,5 @@
 """Shipped code, altered while a world runs: bounds that a short run comes to, and planted bugs."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 Stands where `replica.service.ChildService` and a `StateDriver` stand, which deal with kernels and files.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -5,8 +5,6 @@ is its Idempotency-Key. Such a key is good for as long as replicas remember it: 
 never knows what came of its write. What any client was told is never forgotten: `Invariants` holds later answers to it.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from functools import partial

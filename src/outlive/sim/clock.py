@@ -4,8 +4,6 @@ Time is counted in thousandths of a tick, as integers, so that no rounding diffe
 same moment happen in the order in which they were scheduled. Nothing here waits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

@@ -9,8 +9,6 @@ What a platter bears can rot. The store finds a damaged record by its envelope w
 it has to be repaired, elsewhere it ends this member.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import random

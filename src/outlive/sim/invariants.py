@@ -12,8 +12,6 @@ the one history that all copies hold then.
 What only one protocol promises is judged by its `Rules`, in `rules_paxos` and `rules_raft`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from hashlib import blake2b
 

@@ -1,7 +1,5 @@
 """Parts of a replica that show the judge what passes through them, and change nothing of it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from pathlib import Path

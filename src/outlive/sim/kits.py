@@ -1,7 +1,5 @@
 """The cores a world can be built of, by the names that configurations use for them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from outlive.consensus.paxos.messages import PaxosMessage

@@ -8,8 +8,6 @@ A process that is killed stops where it is, and no `finally` is run for it: what
 apart once the world has come to its end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math
@@ -18,7 +16,7 @@ import socket
 from collections.abc import Callable
 from contextvars import Context
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from outlive.sim.clock import UNITS_PER_SECOND, Clock
 from outlive.types import ReplicaId
@@ -26,7 +24,6 @@ from outlive.types import ReplicaId
 THREAD_UNITS_MAX = 200
 """A thread's work is done within 10 ms."""
 
-T = TypeVar("T")
 Connect = Callable[["Loop", Callable[[], asyncio.BaseProtocol], str], tuple[asyncio.Transport, asyncio.BaseProtocol]]
 """Opens a connection to a host; raises ConnectionRefusedError."""
 
@@ -172,7 +169,7 @@ class Loop(Process, asyncio.AbstractEventLoop):
         if not task.cancelled() and (error := task.exception()) is not None:
             self._on_error(error)
 
-    def run_in_executor(self, executor: object, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
+    def run_in_executor[T](self, executor: object, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:  # type: ignore[override]
         """Have a thread do something."""
         done: asyncio.Future[T] = self.create_future()
         self._clock.after(
@@ -180,7 +177,7 @@ class Loop(Process, asyncio.AbstractEventLoop):
         )
         return done
 
-    def _work(self, done: asyncio.Future[T], func: Callable[..., T], args: tuple[Any, ...]) -> None:
+    def _work[T](self, done: asyncio.Future[T], func: Callable[..., T], args: tuple[Any, ...]) -> None:
         tell = _told(done, func, args)
         if self.late_units_max:
             self._clock.after(self._rng.randint(1, self.late_units_max), lambda: self.happen(tell))
@@ -221,7 +218,7 @@ def _close(coroutine: Any) -> None:
             coroutine.close()
 
 
-def _told(done: asyncio.Future[T], func: Callable[..., T], args: tuple[Any, ...]) -> Callable[[], None]:
+def _told[T](done: asyncio.Future[T], func: Callable[..., T], args: tuple[Any, ...]) -> Callable[[], None]:
     """Do a thread's work; return what tells the loop of it."""
     try:
         result = func(*args)
@@ -230,6 +227,6 @@ def _told(done: asyncio.Future[T], func: Callable[..., T], args: tuple[Any, ...]
     return partial(_unless_cancelled, done, partial(done.set_result, result))
 
 
-def _unless_cancelled(done: asyncio.Future[T], tell: Callable[[], None]) -> None:
+def _unless_cancelled[T](done: asyncio.Future[T], tell: Callable[[], None]) -> None:
     if not done.cancelled():
         tell()

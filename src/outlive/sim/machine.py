@@ -5,8 +5,6 @@ replica that was removed, or whose disk is less than it is known to have been. O
 does one whose disk is damaged where no peer can help.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """One replica's end of the mesh, over the simulated network."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping
 from typing import Protocol

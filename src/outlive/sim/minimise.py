@@ -5,8 +5,6 @@ again from the start until nothing more can be left out. What remains tells the 
 change leads to another run, so a smaller one may pass by luck: the result is small, not the smallest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from outlive.sim.scenario import Scenario

@@ -3,8 +3,6 @@
 What strikes single messages and commits is thrown where they pass (`Faults.strikes`); here is what lasts for a while.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

@@ -5,8 +5,6 @@ fault strikes, each link keeps its order, as TCP does. Messages to a dead proces
 it comes back reach its next life, which is worse than TCP would do.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

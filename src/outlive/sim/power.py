@@ -3,8 +3,6 @@
 Logs are modelled by `disk`. Snapshots and reports are told of only once they are on the disk, and lose nothing.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterable
 from pathlib import Path

@@ -6,8 +6,6 @@ while another member has it whole, and a disk is lost only while the others are 
 opened.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from functools import partial

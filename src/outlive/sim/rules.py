@@ -1,7 +1,5 @@
 """What a protocol adds to the judge: its own rules, and the records of what was ever durable that they look at."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """What Multi-Paxos promises: its votes, its promises, and what its leaders propose ("Paxos Made Simple" §2.2)."""
 
-from __future__ import annotations
-
 from outlive.consensus.core import Persist
 from outlive.consensus.paxos.messages import Accept, Accepted, Prepare, Promise
 from outlive.limits import WINDOW_SLOTS

@@ -4,8 +4,6 @@ Election Safety, Leader Append-Only, Log Matching and Leader Completeness are ju
 `invariants` judges of every protocol.
 """
 
-from __future__ import annotations
-
 from outlive.consensus.core import Persist
 from outlive.consensus.quorum import is_quorum
 from outlive.consensus.raft.messages import Append, Appended, Heartbeat, RequestVote, VoteGranted

@@ -5,14 +5,11 @@ that fails the same way, and the command that brings it back. A batch also fails
 such a run would prove less than it seems to.
 """
 
-from __future__ import annotations
-
 import gc
 import multiprocessing
 import os
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeVar
 
 from outlive.limits import TICK_SECONDS
 from outlive.sim.minimise import minimise
@@ -24,9 +21,6 @@ SEEDS_AT_ONCE = 8
 """Seeds handed to a processor at a time: enough to make the hand-over cheap, few enough to keep all busy."""
 GC_THRESHOLD = 50_000
 """Python's default is to look for cycles after every 700 new objects. That takes a tenth of the simulator's time."""
-
-Task = TypeVar("Task")
-Result = TypeVar("Result")
 
 
 def batch(core: str, seeds: int, *, files: bool = False) -> int:
@@ -48,7 +42,9 @@ def replay(scenario: Scenario) -> int:
     return 1 if report.failure else 0
 
 
-def spread(work: Callable[[Task], Result], tasks: Iterable[Task], at_once: int = SEEDS_AT_ONCE) -> list[Result]:
+def spread[Task, Result](
+    work: Callable[[Task], Result], tasks: Iterable[Task], at_once: int = SEEDS_AT_ONCE
+) -> list[Result]:
     """Work on tasks on all processors, `at_once` handed over at a time; the results come in their order."""
     # Fresh interpreters: a fork would copy whatever threads and locks the caller holds.
     with multiprocessing.get_context("spawn").Pool(os.cpu_count(), gc.set_threshold, [GC_THRESHOLD]) as pool:

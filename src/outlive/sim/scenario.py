@@ -4,8 +4,6 @@ Everything a seed brings is drawn from it; a scenario may leave out faults, end 
 fewer clients and replicas. Equal scenarios give equal bytes.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from outlive.errors import Misuse

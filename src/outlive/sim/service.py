@@ -5,8 +5,6 @@ number and says in its query what its handler does with it, the same at every co
 one copy alone, and drawn when it happens.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import random

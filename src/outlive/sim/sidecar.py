@@ -1,7 +1,5 @@
 """One life of a replica: the parts that ship, composed as `ops` composes them, on what a simulated machine has."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine

@@ -4,8 +4,6 @@ Swarm testing (Groce et al. 2012): each class of fault is switched on or off per
 run with every fault at once never reaches the states that one fault alone would.
 """
 
-from __future__ import annotations
-
 import enum
 import random
 from typing import NamedTuple

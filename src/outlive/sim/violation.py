@@ -1,7 +1,5 @@
 """How a broken invariant is told."""
 
-from __future__ import annotations
-
 
 class Violation(Exception):
     """An invariant does not hold. No error of the house, so that no part of a replica takes it for its own."""

@@ -5,8 +5,6 @@ world heals, and the cluster has ten election timeouts to answer every call, to 
 every replica, and to bring all logs to the same end.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

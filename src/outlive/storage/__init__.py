@@ -15,8 +15,6 @@ values are the same everywhere; any other damage ends the replica's life as this
 Every store passes tests/contracts/test_stores.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple, Protocol
 

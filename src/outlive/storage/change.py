@@ -1,7 +1,5 @@
 """What a group of Persists comes to when it is committed as one."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

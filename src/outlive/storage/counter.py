@@ -3,8 +3,6 @@
 It finds a log that fell back by a transaction. It needs no fsync: after a power cut it only bounds less.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from pathlib import Path

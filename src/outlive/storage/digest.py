@@ -12,8 +12,6 @@ all records with slot s and checksum c it holds the sums of c·s^j modulo a prim
 Like a CRC it guards against accidents and not against forgery.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 

@@ -4,13 +4,12 @@
 and `membership` to the record of the membership, if there is one.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import lmdb
 
 from outlive.limits import LOG_MAP_BYTES, LOG_READERS_MAX
+from outlive.paths import exists
 from outlive.types import Slot
 
 DATA_NAME = "data.mdb"
@@ -30,7 +29,7 @@ def open_environment(path: Path, *, readonly: bool = False, sync: bool = True) -
     that a log that filled it can grow after a restart. Raises `lmdb.Error`.
     """
     data = path / DATA_NAME
-    size = data.stat().st_size if data.exists() else 0
+    size = data.stat().st_size if exists(data) else 0
     return lmdb.open(
         str(path),
         map_size=max(LOG_MAP_BYTES, 2 * size),

@@ -24,8 +24,6 @@ The lock is an advisory `flock` on a file of its own, since the marker is replac
 however that dies. Network file systems, where it may not hold, are not supported.
 """
 
-from __future__ import annotations
-
 import enum
 import fcntl
 import hashlib
@@ -37,6 +35,7 @@ import msgspec
 
 from outlive.durable import fsync_path, replace_file
 from outlive.errors import IdentityRefused, StorageBroken
+from outlive.paths import exists
 from outlive.storage import Identity
 from outlive.storage.environment import DATA_NAME
 from outlive.storage.page_cache import cache_id
@@ -223,7 +222,7 @@ def _lock(directory: Path) -> int:
 
 def _has_store(directory: Path) -> bool:
     data = directory / STORE_NAME / DATA_NAME
-    return data.exists() and data.stat().st_size > 0
+    return exists(data) and data.stat().st_size > 0
 
 
 def _check_marker(directory: Path, marker: _Marker, identity: Identity, mode: Mode, has_store: bool) -> None:
@@ -257,7 +256,7 @@ def _read_marker(directory: Path) -> _Marker | None:
     path = directory / MARKER_NAME
     try:
         data = path.read_bytes()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     try:
         format_ = msgspec.json.decode(data, type=_Format).format

@@ -27,8 +27,6 @@ are: it lets go of one when that is removed, and takes one in when it was repair
 Never use a store after a fork. Read transactions end before the event loop runs on.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -43,6 +41,7 @@ from outlive.consensus.core import Persist, Recovered
 from outlive.durable import fsync_path
 from outlive.errors import IdentityRefused, Misuse, StorageBroken
 from outlive.limits import ASYNC_SYNC_SECONDS, LOG_COUNTS_SLOTS, LOG_TRIM_RECORDS_MAX
+from outlive.paths import exists
 from outlive.records import (
     RESTART,
     StoreMeta,
@@ -132,7 +131,7 @@ class LmdbStore:
     def _open(self, held: ExitStack, verify: Verify) -> None:
         with self._fencing():
             self._path.mkdir(exist_ok=True)
-            if self._file.exists() and (before := self._file.stat()).st_size:
+            if exists(self._file) and (before := self._file.stat()).st_size:
                 self.damaged = verify(self._path, self._tag)
                 if not os.path.samestat(before, self._file.stat()):
                     log.warning(REWRITTEN, file=str(self._file), hint="check the disk")

@@ -1,7 +1,5 @@
 """A snapshot's manifest: what it holds, and the length and hash of each chunk. Its own hash names the snapshot."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Its directory must be claimed in memory mode, so that a process that starts anew
 second time: see `identity`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -5,12 +5,12 @@ The id of the mount can't tell: each start of a container gives another one, and
 But ext4, XFS, F2FS and Btrfs have a directory in /sys/fs while they are mounted, with a new inode number each time.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import uuid
 from pathlib import Path
+
+from outlive.paths import is_symlink, matching
 
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _FILE_SYSTEMS = Path("/sys/fs")
@@ -20,14 +20,14 @@ _BTRFS_IOC_FS_INFO, _FS_INFO_BYTES, _FSID = 0x8400941F, 1024, slice(16, 32)
 def cache_id(directory: Path) -> str:
     """Return 36 characters that change when writes to this directory may have been dropped. Raises OSError."""
     name = _device_name(directory) or _btrfs_name(directory)
-    mounted = [entry.stat().st_ino for entry in _FILE_SYSTEMS.glob(f"*/{name}")] if name else []
+    mounted = [entry.stat().st_ino for entry in matching(_FILE_SYSTEMS, f"*/{name}")] if name else []
     return str(uuid.uuid5(uuid.UUID(_BOOT_ID.read_text().strip()), str(mounted)))
 
 
 def _device_name(directory: Path) -> str:
     device = directory.stat().st_dev
     link = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}")
-    return link.readlink().name if link.is_symlink() else ""
+    return link.readlink().name if is_symlink(link) else ""
 
 
 def _btrfs_name(directory: Path) -> str:

@@ -18,8 +18,6 @@ Damage is refused: with no peer left there is nothing to repair it with.
 This is the log's part. `ops/members_commands.py` then has a copy by requests forget the answers to what it lacks.
 """
 
-from __future__ import annotations
-
 import os
 from datetime import datetime
 from pathlib import Path

@@ -8,13 +8,12 @@ A start writes a little before it can serve anybody, even if only to read. So th
 from starting, each holds back some room as a file, its ballast, and gives it up when it starts on a full disk.
 """
 
-from __future__ import annotations
-
 import enum
 import os
 from pathlib import Path
 
 from outlive import limits
+from outlive.paths import exists
 
 BALLAST_NAME = "ballast"
 
@@ -38,7 +37,7 @@ def room_at(directory: Path, reusable_bytes: int = 0) -> Room:
 def take_ballast(directory: Path) -> None:
     """Hold back some room in `directory`, unless that is done. Raises OSError."""
     ballast = directory / BALLAST_NAME
-    if not ballast.exists():
+    if not exists(ballast):
         descriptor = os.open(ballast, os.O_WRONLY | os.O_CREAT, 0o600)
         try:
             os.posix_fallocate(descriptor, 0, limits.BALLAST_BYTES)
@@ -48,7 +47,7 @@ def take_ballast(directory: Path) -> None:
 
 def drop_ballast(directory: Path) -> None:
     """Give up what was held back if the disk is full. Raises OSError."""
-    if directory.exists() and room_at(directory) is Room.FULL:
+    if exists(directory) and room_at(directory) is Room.FULL:
         (directory / BALLAST_NAME).unlink(missing_ok=True)
 
 

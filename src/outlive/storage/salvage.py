@@ -5,8 +5,6 @@ A new tree also leaves behind the damage that reading can't show. Left out are t
 the digest of what is left, so that their slots are known to be missing until they are repaired.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from pathlib import Path

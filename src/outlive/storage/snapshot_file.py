@@ -5,8 +5,6 @@ the manifest's length and BLAKE2b. The manifest names the length and BLAKE2b of 
 manifest vouches for the whole, and names it among replicas.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import struct
@@ -15,6 +13,7 @@ from pathlib import Path
 
 from outlive import limits
 from outlive.errors import StorageBroken
+from outlive.paths import exists
 from outlive.storage.manifest import Chunk, chunk_hash, unseal
 from outlive.storage.room import Room, room_at
 from outlive.types import Index, Slot
@@ -108,7 +107,7 @@ class Partial(_Stored):
 
     def look(self) -> None:
         """Find out which chunks are there, making the file if there is none."""
-        with self.path.open("r+b" if self.path.exists() else "w+b") as file:
+        with self.path.open("r+b" if exists(self.path) else "w+b") as file:
             file.truncate(self.size + len(self.tail))
             file.seek(self.size)
             file.write(self.tail)

@@ -33,8 +33,6 @@ What is known of a snapshot:
 Without drills all count as proven: `proven_slot` is ALL_PROVEN then.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools
@@ -49,6 +47,7 @@ import structlog
 from outlive import limits
 from outlive.durable import fsync_path, remove_tree
 from outlive.errors import IdentityRefused, Misbehaviour, StorageBroken
+from outlive.paths import exists, matching
 from outlive.storage.manifest import Chunk, Manifest, chunk_hash, seal
 from outlive.storage.snapshot_file import DAMAGED, NEW, PARTIAL, WHOLE, Partial, Snapshot, leave_room, sealed_in
 from outlive.types import Index, Slot
@@ -176,10 +175,10 @@ class SnapshotStore:
         self._numbers = itertools.count()
         self._writer: SnapshotWriter | None = None
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)  # it holds all of the state
-        for draft in directory.glob(f"*{NEW}"):
+        for draft in matching(directory, f"*{NEW}"):
             draft.unlink()
         self._held = tuple(sorted(self._found(), key=lambda one: (one.slot, one.path.stat().st_mtime_ns), reverse=True))
-        for path in directory.glob(f"*{PARTIAL}"):
+        for path in matching(directory, f"*{PARTIAL}"):
             if self._held and path.name < self._held[0].path.name:  # or it stays until the next fetch, if one comes
                 path.unlink()
 
@@ -233,7 +232,7 @@ class SnapshotStore:
         for one in (one for one in self.held if until is None or one.slot <= until):
             if self.is_sound(one):
                 return one
-            if one.path.exists() or not or_older:
+            if exists(one.path) or not or_older:
                 raise StorageBroken(f"a snapshot can't be read - {one.path}", _START_AGAIN_HINT)
         return None
 
@@ -294,7 +293,7 @@ class SnapshotStore:
 
     def has_failed(self, snapshot: Snapshot) -> bool:
         """Say whether a snapshot was put aside, or the disk failed to read it."""
-        return snapshot in self._unread or snapshot.path.with_suffix(DAMAGED).exists()
+        return snapshot in self._unread or exists(snapshot.path.with_suffix(DAMAGED))
 
     def pin(self, hash_: bytes) -> None:
         """Keep the snapshot with that manifest hash, if it is here, for SNAPSHOT_PIN_SECONDS from now."""
@@ -408,7 +407,7 @@ class SnapshotStore:
         with self._lock:
             self._held = tuple(other for other in self._held if other is not snapshot)
             self._unread = tuple(other for other in self._unread if other is not snapshot)
-            stale = {*self._directory.glob(f"*{DAMAGED}")} if self._aside_is_stale else set()
+            stale = {*matching(self._directory, f"*{DAMAGED}")} if self._aside_is_stale else set()
             self._aside_is_stale = False
         for older in stale - {aside}:
             older.unlink(missing_ok=True)
@@ -429,7 +428,7 @@ class SnapshotStore:
 
     def _remake_directory(self) -> None:
         """Somebody may have removed it to make room. Without a new snapshot, the state would end with the service."""
-        if not self._directory.exists():
+        if not exists(self._directory):
             log.error("the snapshots were removed from the disk", directory=str(self._directory))
             with self._lock:
                 self._held = ()
@@ -461,7 +460,7 @@ class SnapshotStore:
     # --- what is found at start --------------------------------------------------------------------------------------
 
     def _found(self) -> Iterator[Snapshot]:
-        for path in self._directory.glob(f"*{WHOLE}"):
+        for path in matching(self._directory, f"*{WHOLE}"):
             try:
                 snapshot = Snapshot(path, sealed_in(path))
             except OSError as error:  # it may be sound, and the only one from which the log leads on
@@ -477,7 +476,7 @@ class SnapshotStore:
             yield snapshot
 
     def _partials(self) -> Iterator[Partial]:
-        for path in self._directory.glob(f"*{PARTIAL}"):
+        for path in matching(self._directory, f"*{PARTIAL}"):
             try:
                 yield Partial(path, sealed_in(path))
             except StorageBroken as error:
@@ -488,7 +487,7 @@ class SnapshotStore:
 def _reads_well(snapshot: Snapshot) -> bool:
     try:
         snapshot.verify()
-    except (StorageBroken, OSError):
+    except StorageBroken, OSError:
         return False
     return True
 

@@ -22,8 +22,6 @@ No torn tail has to be told from damage: LMDB writes a transaction's pages where
 page last, so that a commit cut short by a crash leaves the state before it. Damage at the end of the log is damage.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import os

@@ -12,8 +12,6 @@ Payloads travel on channels, one for each room of the receiving replica; STATE n
 Every transport passes tests/contracts/test_transports.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, Protocol
 

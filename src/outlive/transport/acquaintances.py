@@ -17,8 +17,6 @@ before its greeting is accepted; what peers tell later, once per beat and off th
 moment of it at most. A damaged file is refused: without it a peer that was rolled back would go unnoticed.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Set
 from pathlib import Path

@@ -6,8 +6,6 @@ large or damaged; a payload its receiver finds nonsensical. TLS begins on a conn
 handshake is under the same deadline and among the same number of strangers as a greeting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl
@@ -32,6 +30,8 @@ from outlive.transport.tls import Credentials, certified_uris, handshake_fault
 from outlive.wire import Channel, FrameReader, Hello
 
 log = structlog.get_logger(room="transport")
+
+_TCP_NOTSENT_LOWAT = 25  # conda's Python lacks the name
 
 
 class Gate:
@@ -249,7 +249,7 @@ def _set_options(own: socket.socket) -> None:
     """No delay for small frames, an early end of dead connections, and little that the kernel holds unsent."""
     own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     own.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(PEER_ACK_SECONDS_MAX * 1000))
-    own.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES)
+    own.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES)
     # Keepalive is for the accepting end, which sends nothing that could go unacknowledged.
     own.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     own.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, max(1, int(PEER_ACK_SECONDS_MAX)))

@@ -4,14 +4,13 @@ Peers go by lives and commits (`acquaintances`). An older copy of a disk gains s
 be believed in the end. It may also start while nobody is there to refuse it.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import structlog
 
 from outlive.durable import replace_file
 from outlive.errors import IdentityRefused
+from outlive.paths import exists
 
 log = structlog.get_logger(room="transport")
 
@@ -31,6 +30,6 @@ class Dismissal:
 
     def refuse_if_kept(self) -> None:
         """Raise IdentityRefused if an earlier life has left it."""
-        if self._file.exists():
+        if exists(self._file):
             hint = f"it must rejoin as a new member; if you have put its newest data back, delete {self._file}"
             raise IdentityRefused(self._file.read_text(errors="replace"), hint)

@@ -7,8 +7,6 @@ again; a member that was removed or lost votes is dismissed: its process ends, s
 make it acceptable.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from outlive.addresses import split_address

@@ -8,8 +8,6 @@
   And Jitter", 2015). It ends early when the peer greets this replica.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -4,8 +4,6 @@ The kernel resets connections that wait at a socket which is closed. And asyncio
 accepted in the turn before: its client would hang until the garbage collector comes by.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -12,8 +12,6 @@ both logs name the reason.
   such connections belong on loopback or on a network of one's own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable

@@ -13,8 +13,6 @@ host names play no part between replicas, since these may move.
   secret.
 """
 
-from __future__ import annotations
-
 import os
 import ssl
 import time

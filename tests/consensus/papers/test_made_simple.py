@@ -4,8 +4,6 @@
 "Consensus: Bridging Theory and Practice" (2014), by section, its terms put into those of Paxos.
 """
 
-from __future__ import annotations
-
 import pytest
 from tests.consensus.conversation import FOUR, ONE, THREE, TWO, Network, ballot, value, vote
 

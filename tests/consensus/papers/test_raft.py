@@ -4,8 +4,6 @@ Cited by its sections and figures; figures 3.6 and 3.7 are 7 and 8 of the shorte
 Consensus Algorithm" (2014).
 """
 
-from __future__ import annotations
-
 import pytest
 from tests.consensus.conversation import FIVE, FOUR, ONE, THREE, TWO, Network, ballot
 from tests.consensus.raft.group import entry, held, hold, led, raft, term

@@ -3,8 +3,6 @@
 Cited by its sections; one test proves his message "bug in single-server membership changes" (raft-dev, 10 July 2015).
 """
 
-from __future__ import annotations
-
 import pytest
 from tests.consensus.conversation import FIVE, FOUR, ONE, THREE, TWO, Letter, ballot, members, value
 from tests.consensus.raft.group import entry, hold, led, raft, term

@@ -6,8 +6,6 @@ after its own, so that alpha slots may be in flight. As built, alpha is 1 behind
 otherwise: the leader itself proposes nothing behind a change that is not chosen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The acceptor: promises and votes only rise."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The learner: a value is chosen by a quorum of its slot's voters at one ballot, and delivered in slot order."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import pytest

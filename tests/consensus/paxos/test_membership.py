@@ -1,7 +1,5 @@
 """Changes of membership in Multi-Paxos: each slot has the voters that all slots before it gave it, and no others."""
 
-from __future__ import annotations
-
 import pytest
 from tests.consensus.conversation import FIVE, FOUR, ONE, THREE, TWO, Letter, Network, address, ballot, members, value
 

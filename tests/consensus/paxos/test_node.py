@@ -1,7 +1,5 @@
 """The roles composed: elections, values, durability and read barriers, as conversations of Multi-Paxos."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The proposer: phase 1 for all slots at once, and again behind a change of membership; then values slot by slot."""
 
-from __future__ import annotations
-
 import pytest
 from tests.consensus.conversation import FOUR, ONE, THREE, TWO, ballot, members, value, vote
 

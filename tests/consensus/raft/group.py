@@ -1,7 +1,5 @@
 """Raft groups as the papers draw them: by the terms of the entries in each log."""
 
-from __future__ import annotations
-
 from tests.consensus.conversation import ONE, Network, ballot, value
 
 from outlive import limits

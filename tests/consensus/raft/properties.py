@@ -3,8 +3,6 @@
 State Machine Safety is judged by the network itself, at every delivery.
 """
 
-from __future__ import annotations
-
 from tests.consensus.conversation import Member, Network
 
 from outlive.consensus.core import Effect, Persist, Trace

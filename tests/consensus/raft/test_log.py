@@ -1,7 +1,5 @@
 """The log: consistency check, conflicts, the window, what is persisted of it."""
 
-from __future__ import annotations
-
 import pytest
 from tests.consensus.conversation import ballot, members, vote
 

@@ -1,7 +1,5 @@
 """The core composed, where the dissertation leaves things open: catch-up, resending, what waits for which disk."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

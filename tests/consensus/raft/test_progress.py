@@ -1,7 +1,5 @@
 """Progress: what a majority has, what to send to whom, and what to send again."""
 
-from __future__ import annotations
-
 import pytest
 from tests.consensus.conversation import FIVE, FOUR, ONE, THREE, TWO
 

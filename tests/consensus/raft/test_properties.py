@@ -1,7 +1,5 @@
 """Figure 3.2 on long walks through anything that may happen."""
 
-from __future__ import annotations
-
 import pytest
 from tests.consensus.raft.properties import Properties
 from tests.consensus.trouble import Trouble, random_steps

@@ -1,7 +1,5 @@
 """A service that remembers how each request was delivered to it; GET /deliveries lists them, oldest first."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading

@@ -4,8 +4,6 @@ It fails with 500 while the file that LOCKED names is there. With a second word 
 of that name at its start, as a migration would. The item "hang up" has it drop the connection, and hang.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -6,8 +6,6 @@ With `--stamp`, they get the time of the restore. With `--slow N`, a restore tak
 `GET /last` tells the last note, which no snapshot holds. Nor does one hold the likes that `POST /like` counts.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -3,8 +3,6 @@
 uvicorn orders:app
 """
 
-from __future__ import annotations
-
 import os
 import time
 import uuid

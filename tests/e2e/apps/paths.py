@@ -1,7 +1,5 @@
 """Names files by their whole paths: POST adds a line to the file that it names, or to one whose path is answered."""
 
-from __future__ import annotations
-
 import os
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path

@@ -3,8 +3,6 @@
 With `--requeue` each start changes the notes "running" to "queued", as a job queue does after a crash.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import sys

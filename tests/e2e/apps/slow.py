@@ -1,7 +1,5 @@
 """A service that takes 20 ms for every write, one after the other; each answer is the number of writes so far."""
 
-from __future__ import annotations
-
 import os
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer

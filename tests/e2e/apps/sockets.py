@@ -5,8 +5,6 @@ tells. POST /edge adds and asks, through the front named in its body, and answer
 passed, and the others not.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable

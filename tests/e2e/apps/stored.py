@@ -3,8 +3,6 @@
 No answer to a write shows what it holds.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sqlite3

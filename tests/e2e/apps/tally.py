@@ -1,7 +1,5 @@
 """A tally in memory, as WSGI: POST adds one, GET returns it. For its first moments it answers that it is busy."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

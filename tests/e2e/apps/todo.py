@@ -1,7 +1,5 @@
 """A list of things to do, kept in a file of the working directory: POST adds one, GET returns all."""
 
-from __future__ import annotations
-
 import json
 import os
 import sqlite3

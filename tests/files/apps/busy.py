@@ -1,7 +1,5 @@
 """Writes all the time: a byte somewhere in `large`, a new file, and one fewer of the old ones."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import socket

@@ -1,7 +1,5 @@
 """A notebook in SQLite, with ids and times of its own: no two copies that execute the same requests would agree."""
 
-from __future__ import annotations
-
 import json
 import os
 import select

@@ -1,7 +1,5 @@
 """Wrong input to the verbs for hosts: one line, with the way out. What they do right is in tests/machines."""
 
-from __future__ import annotations
-
 import subprocess
 import tarfile
 import tomllib

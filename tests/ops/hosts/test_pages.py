@@ -1,7 +1,5 @@
 """Slow pages are bounded. What they say is tested with real hosts, in test_serve.py."""
 
-from __future__ import annotations
-
 import asyncio
 
 from tests.ops.test_admin import parsed

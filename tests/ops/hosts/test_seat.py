@@ -1,7 +1,5 @@
 """A disk keeps its seat, and never gets a new one beside an old log."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

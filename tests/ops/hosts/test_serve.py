@@ -1,7 +1,5 @@
 """`outlive serve` as real processes, each host on an address of loopback."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

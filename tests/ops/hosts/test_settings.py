@@ -1,7 +1,5 @@
 """What may change under a host's log. Other refusals are in test_commands.py and test_serve.py."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

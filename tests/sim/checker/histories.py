@@ -1,7 +1,5 @@
 """Histories for the tests: of plain objects behind an unsteady clock, and an obvious judge that tries every order."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

@@ -1,7 +1,5 @@
 """Counter-examples: sound, smallest, and found in time. The claims of the module are tried against brute force."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Histories as rows of returns."""
 
-from __future__ import annotations
-
 import pytest
 from tests.sim.checker.histories import did
 

@@ -1,7 +1,5 @@
 """The log model: states, and positions that reads tell."""
 
-from __future__ import annotations
-
 import random
 
 from tests.sim.checker.histories import by_brute_force, did, recorded, spoilt

@@ -1,7 +1,5 @@
 """The models of one value: what they answer, what they become, and what counts as a read."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 import pytest

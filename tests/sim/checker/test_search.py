@@ -1,7 +1,5 @@
 """The search against brute force, and against plain objects that are linearizable by construction."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

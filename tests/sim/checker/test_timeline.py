@@ -1,7 +1,5 @@
 """Timelines, as a reader sees them."""
 
-from __future__ import annotations
-
 from tests.sim.checker.histories import did
 
 from outlive.sim.checker import UNSEEN, Append, Read, Write

@@ -1,7 +1,5 @@
 """Whole checks: histories that are known to be right or wrong, and what is said of them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

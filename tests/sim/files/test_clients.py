@@ -1,7 +1,5 @@
 """What a client over HTTP does with answers, refusals and silence, and what it remembers of them."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from types import SimpleNamespace

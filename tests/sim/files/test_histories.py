@@ -1,7 +1,5 @@
 """Each promise to clients has a name, by which a history that breaks it is refused."""
 
-from __future__ import annotations
-
 import pytest
 
 from outlive.sim.checker import UNSEEN, Append, Operation, ReadEntries

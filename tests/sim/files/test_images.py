@@ -1,7 +1,5 @@
 """Images that differ at the same place are found, unless one may still be newer than its place."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast

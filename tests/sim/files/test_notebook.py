@@ -1,7 +1,5 @@
 """The service writes before it answers, and knows after a kill what it has answered."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

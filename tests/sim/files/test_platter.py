@@ -1,7 +1,5 @@
 """A power cut leaves of each file what the disk was told to take, or something newer."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

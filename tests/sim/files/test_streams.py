@@ -1,7 +1,5 @@
 """Connections: in order and whole, or reset; held up by a link that is cut."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

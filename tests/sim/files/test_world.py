@@ -1,7 +1,5 @@
 """Whole worlds of a service that is replicated by its files."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A planted core differs from the real one by its bug alone; that it is caught is shown in `test_table`."""
 
-from __future__ import annotations
-
 from tests.sim.worlds import PEACE
 
 from outlive.consensus.paxos.node import PaxosCore

@@ -1,7 +1,5 @@
 """Bugs in replication by files: that each is caught is shown in `test_table`, here that they are those of the model."""
 
-from __future__ import annotations
-
 import pytest
 from tests.files.model import BREAKS, HARMLESS
 

@@ -1,7 +1,5 @@
 """Alterations of what ships: that each is caught is shown in `test_table`, here that none is left out or stays."""
 
-from __future__ import annotations
-
 import pytest
 
 from outlive.sim.planted import parts

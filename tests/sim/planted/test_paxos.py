@@ -1,7 +1,5 @@
 """Broken Multi-Paxos: that each bug is caught is shown in `test_table`, here that none is left out."""
 
-from __future__ import annotations
-
 from outlive.consensus.paxos.node import PaxosCore
 from outlive.sim.planted import paxos
 from outlive.sim.planted.cores import Bent

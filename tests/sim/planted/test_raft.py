@@ -1,7 +1,5 @@
 """Broken Raft: that each bug is caught is shown in `test_table`, here that none is left out."""
 
-from __future__ import annotations
-
 from outlive.consensus.raft.node import RaftCore
 from outlive.sim.planted import raft
 from outlive.sim.planted.cores import Bent

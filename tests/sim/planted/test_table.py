@@ -1,7 +1,5 @@
 """Every planted bug is caught, by the invariant that it is meant to break."""
 
-from __future__ import annotations
-
 import pytest
 
 from outlive.sim.kits import PAXOS

@@ -3,8 +3,6 @@
 `publish` returns once the events can no longer be lost: Kafka has them, or, in process, the router has stored them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol

@@ -4,8 +4,6 @@ Events that were published together reach the router together, with all that was
 them in one transaction, so that none comes about without the others.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 

@@ -4,13 +4,11 @@ The front door that orders is Outlive's, and this is all we know of it: what is 
 same order, at most once per `Idempotency-Key`; 503 says that it did not come about, 504 that nobody can tell.
 """
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import httpx2
 from pydantic import ValidationError
@@ -27,8 +25,6 @@ from chat.models import Document
 from chat.problems import CODES, Refused, Unavailable, Unknown, problem
 from chat.tokens import SERVICE_KEY, Tokens, unauthorized
 
-C = TypeVar("C", bound=Document)
-A = TypeVar("A", bound=Document)
 PATH = "/commands/"
 
 
@@ -40,7 +36,7 @@ class LocalCommands:
         self._turn = asyncio.Lock()
         """Commands are applied in the order in which they came: the lock is first come, first served."""
 
-    async def submit(self, command: Command[C, A], payload: C) -> A:
+    async def submit[C: Document, A: Document](self, command: Command[C, A], payload: C) -> A:
         """Apply one command, and return its answer; raises Refused, Unavailable."""
         async with self._turn:
             try:
@@ -66,7 +62,7 @@ class OrderedCommands:
             trust_env=False,  # the key is no proxy's business
         )
 
-    async def submit(self, command: Command[C, A], payload: C) -> A:
+    async def submit[C: Document, A: Document](self, command: Command[C, A], payload: C) -> A:
         """Return the answer once a majority has the command on disk; raises Refused, Unavailable, Unknown.
 
         What did not come about, or nobody can tell of, is sent again under the same key: it comes about once.
@@ -104,7 +100,7 @@ def _may_come_yet(response: httpx2.Response) -> bool:
     )
 
 
-def _answer(command: Command[C, A], response: httpx2.Response) -> A:
+def _answer[C: Document, A: Document](command: Command[C, A], response: httpx2.Response) -> A:
     if response.status_code == 200:
         return command.answer.model_validate_json(response.content)
     told = response.json()

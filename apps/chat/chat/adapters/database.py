@@ -11,12 +11,10 @@ a hop to another thread and back takes longer than most of them. A transaction t
 that none fails half way for want of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeVar
+from typing import Any, Concatenate, Protocol
 
 from alembic import command as alembic
 from alembic.config import Config
@@ -28,8 +26,6 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from chat.problems import Unavailable
 
-P = ParamSpec("P")
-T = TypeVar("T")
 SERVICES = Path(__file__).parent.parent
 POOL_CONNECTIONS = 8
 """Of one process to PostgreSQL, which has 100 for all."""
@@ -49,7 +45,7 @@ class Database:
         parsed = make_url(url)
         self._engine: _Engine = _SQLite(parsed) if parsed.drivername == "sqlite" else _PostgreSQL(parsed)
 
-    async def change(self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **more: P.kwargs) -> T:
+    async def change[**P, T](self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **more: P.kwargs) -> T:
         """Return what `work` returns, whose changes come into force together; raises Unavailable if the server is away.
 
         If it raises, none of them does.
@@ -57,7 +53,7 @@ class Database:
         with _told_plainly():
             return await self._engine.change(lambda connection: work(connection, *args, **more))
 
-    async def read(self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **more: P.kwargs) -> T:
+    async def read[**P, T](self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **more: P.kwargs) -> T:
         """Return what `work` returns, which sees one state of the tables and changes nothing; raises Unavailable."""
         with _told_plainly():
             return await self._engine.read(lambda connection: work(connection, *args, **more))
@@ -90,9 +86,9 @@ class Database:
 class _Engine(Protocol):
     """How one kind of database has work done in a transaction."""
 
-    async def change(self, work: Callable[[Connection], T]) -> T: ...
+    async def change[T](self, work: Callable[[Connection], T]) -> T: ...
 
-    async def read(self, work: Callable[[Connection], T]) -> T: ...
+    async def read[T](self, work: Callable[[Connection], T]) -> T: ...
 
     async def close(self) -> None: ...
 
@@ -104,11 +100,11 @@ class _SQLite:
         event.listen(self._engine, "begin", _begin_sqlite)
         self._reader = self._engine.execution_options(**READING)
 
-    async def change(self, work: Callable[[Connection], T]) -> T:
+    async def change[T](self, work: Callable[[Connection], T]) -> T:
         with self._engine.begin() as connection:
             return work(connection)
 
-    async def read(self, work: Callable[[Connection], T]) -> T:
+    async def read[T](self, work: Callable[[Connection], T]) -> T:
         with self._reader.connect() as connection:
             return work(connection)
 
@@ -126,11 +122,11 @@ class _PostgreSQL:
             pool_pre_ping=True,  # a connection from before the server was started again is dead
         )
 
-    async def change(self, work: Callable[[Connection], T]) -> T:
+    async def change[T](self, work: Callable[[Connection], T]) -> T:
         async with self._engine.begin() as connection:
             return await connection.run_sync(work)
 
-    async def read(self, work: Callable[[Connection], T]) -> T:
+    async def read[T](self, work: Callable[[Connection], T]) -> T:
         async with self._engine.connect() as connection:
             return await connection.run_sync(work)
 

@@ -1,7 +1,5 @@
 """The events of logins, from the auth service to every instance of notifications: in process, or by RabbitMQ."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager

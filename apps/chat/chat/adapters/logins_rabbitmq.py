@@ -8,8 +8,6 @@
   pause; one that is refused, or is none, goes to the queue `….dead`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

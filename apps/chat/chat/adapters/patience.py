@@ -1,17 +1,13 @@
 """Keeping at it: what can't be done for now is tried again, less and less often."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import structlog
 
 from chat import limits
 from chat.problems import Refused, Unavailable, Unknown
 
-T = TypeVar("T")
 log = structlog.get_logger()
 
 
@@ -19,7 +15,7 @@ def _untold() -> None:
     return
 
 
-async def patiently(work: Callable[[], Awaitable[T]], again: Callable[[], None] = _untold) -> T:
+async def patiently[T](work: Callable[[], Awaitable[T]], again: Callable[[], None] = _untold) -> T:
     """Return what `work` returns, calling it until it does; `again` is called before each further attempt.
 
     Raises Refused. An error that nobody foresaw may pass or not: after SURPRISES_MAX of them it is a refusal too.
@@ -42,7 +38,7 @@ async def patiently(work: Callable[[], Awaitable[T]], again: Callable[[], None] 
         pause = min(2 * pause, limits.RETRY_SECONDS_MAX)
 
 
-async def reach(what: str, connect: Callable[[], Awaitable[T]]) -> T:
+async def reach[T](what: str, connect: Callable[[], Awaitable[T]]) -> T:
     """Return what `connect` returns, once the server is there; raises Unavailable after START_SECONDS_MAX."""
     try:
         async with asyncio.timeout(limits.START_SECONDS_MAX):

@@ -1,7 +1,5 @@
 """Who is there, and which web instance holds their sockets: replicated by commands, or in Redis."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Protocol
 

@@ -8,8 +8,6 @@ Who comes or goes is reported with all others of the same tenth of a second, beh
 the list of who is online hangs on it. A report that fails is made good by the next confirmation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Collection, Mapping

@@ -8,8 +8,6 @@ a few seconds.
 Redis being away is Unavailable to all who ask, the router included: it tries again, so a push is late, not lost.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager

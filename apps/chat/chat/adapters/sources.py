@@ -1,7 +1,5 @@
 """Where the sources of user scripts lie, under the digest of what they hold: a directory, or an object store."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

@@ -4,8 +4,6 @@
 store. A source is there whole or not at all, and to put it twice is to put it once.
 """
 
-from __future__ import annotations
-
 from datetime import timedelta
 from urllib.parse import parse_qs, unquote, urlsplit
 

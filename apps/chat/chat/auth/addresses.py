@@ -5,8 +5,6 @@ client is the last address in X-Forwarded-For that isn't itself such a proxy. No
 proxy that doesn't tell, all clients have the proxy's address, and share its bound.
 """
 
-from __future__ import annotations
-
 from ipaddress import IPv6Address, IPv6Network, ip_address
 
 from fastapi import Request

@@ -4,8 +4,6 @@ A token is given once the event of its login can't be lost. If that can't be had
 be tried again: nothing else has come of it.
 """
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Sequence

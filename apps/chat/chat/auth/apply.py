@@ -5,8 +5,6 @@ no more than can fail in that time, which hashing bounds. A login that succeeds 
 but not its address's: who knows one password may be guessing others.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from sqlalchemy import Connection, delete, insert

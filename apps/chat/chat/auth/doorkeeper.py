@@ -5,8 +5,6 @@ the right password fares like a wrong one, and an account that isn't there like 
 counted, so nobody is shut out for good.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -3,8 +3,6 @@
 The message itself goes on as it came; each recipient whose switch is on answers it in a message of their own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Annotated, Literal
 

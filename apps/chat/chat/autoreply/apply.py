@@ -1,7 +1,5 @@
 """What the command of the auto-reply service does."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from sqlalchemy import Connection, insert, select, update

@@ -4,8 +4,6 @@ Each instance gets every login; all but one find it stored. Those whose sockets 
 than once; if they can't be reached then, they find it when they look.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractAsyncContextManager
 from typing import Annotated
 

@@ -4,8 +4,6 @@ A notification is stored once, whoever brings it again: its `id` tells. Several 
 PostgreSQL each first locks the row of the user's marks, and so sees what the one before it has stored.
 """
 
-from __future__ import annotations
-
 import uuid
 from typing import Any, Literal
 

@@ -1,7 +1,5 @@
 """What the command of presence does: a copy reports whom it holds."""
 
-from __future__ import annotations
-
 from sqlalchemy import Connection, delete, insert
 
 from chat.commands import Command

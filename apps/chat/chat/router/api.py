@@ -1,7 +1,5 @@
 """The edge of the router: conversations, their history, read marks, and inboxes."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from typing import Annotated

@@ -4,13 +4,11 @@ A message is stored once, whoever brings it again: what tells it is its `message
 are locked in one order, conversations first, then inboxes, each by their keys: so no two wait for each other.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy import Connection, Table, insert, select, update
 from sqlalchemy.dialects import postgresql, sqlite
@@ -23,8 +21,6 @@ from chat.problems import Unavailable
 from chat.pushes import Delivery, Message
 from chat.router.read import Conversation, conversations_of, message_of, not_a_participant
 from chat.router.tables import conversations, inbox, inboxes, messages, participants
-
-K = TypeVar("K", int, uuid.UUID)
 
 
 class StoreMessages(Document):
@@ -124,7 +120,7 @@ def _placed(connection: Connection, events: Sequence[Event]) -> list[Delivery]:
     return deliveries
 
 
-def _advance(
+def _advance[K: (int, uuid.UUID)](
     connection: Connection,
     table: Table,
     wanted: Mapping[K, int],

@@ -1,7 +1,5 @@
 """The router's outer side: what becomes of events that have arrived, and of messages that are stored."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """What the router knows, as its users may see it: nobody sees a message that is not in their inbox."""
 
-from __future__ import annotations
-
 import uuid
 from collections import defaultdict
 from collections.abc import Mapping, Sequence

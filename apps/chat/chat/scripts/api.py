@@ -4,8 +4,6 @@ A source is checked before it is kept: size, text, language, syntax. A trial run
 up; nothing comes of it.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ A command carries the source itself only where there is no store of sources: the
 every copy has it in the same transaction as the rest.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 from sqlalchemy import ColumnElement, Connection, and_, delete, insert, select, update

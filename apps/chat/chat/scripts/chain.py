@@ -7,8 +7,6 @@ An event that comes again has the same results, as long as its users' scripts ar
 randomness come from the event. An automatic answer may be dropped, but it isn't answered.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """What a script is given and what it gives back, as S3 has it."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Mapping
 from typing import Annotated, Any, Literal

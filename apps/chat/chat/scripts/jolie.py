@@ -10,8 +10,6 @@ may have another result, of which the router takes the first. Where namespaces a
 unless the operator says that it may run without.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """One door to all that runs scripts: the sandbox for Python and Lua, the machine's `jolie` command if it has one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

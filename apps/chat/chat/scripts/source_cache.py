@@ -3,8 +3,6 @@
 Those used last are kept in memory: a source never changes under its digest.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 from sqlalchemy import select

@@ -3,8 +3,6 @@
 Users change and delete themselves only; services may change anybody.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """What the commands of the users service do."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, delete, insert, select, update

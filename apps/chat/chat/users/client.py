@@ -4,8 +4,6 @@ It being away is Unavailable; where it can't be told whether a change came about
 of whoever is behind us is passed on; any other refusal is a fault of ours, and logged.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
@@ -74,7 +72,7 @@ class UsersClient:
     async def _call(self, method: str, path: str, **request: Any) -> httpx2.Response:
         try:
             response = await self._http.request(method, f"/users-ms{path}", **request)
-        except (httpx2.ConnectError, httpx2.ConnectTimeout, httpx2.PoolTimeout):
+        except httpx2.ConnectError, httpx2.ConnectTimeout, httpx2.PoolTimeout:
             raise Unavailable(USERS) from None
         except httpx2.TransportError:
             raise _interrupted(method) from None

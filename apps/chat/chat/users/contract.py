@@ -4,8 +4,6 @@ User names are ASCII, so that no two look alike, and upper and lower case are on
 names are any text on one line, in Unicode's composed form, without the characters that turn the direction of writing.
 """
 
-from __future__ import annotations
-
 import unicodedata
 from functools import partial
 from typing import Annotated, Literal

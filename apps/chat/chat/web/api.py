@@ -1,7 +1,5 @@
 """The edge of the web service: sockets before they are accepted, the list of people, and the page."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Annotated

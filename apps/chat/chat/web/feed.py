@@ -5,8 +5,6 @@ next one goes straight out. Any other number that is still to come is but a hint
 the feed has fetched all that it knows of, it takes nothing from pushes. So nothing has to be kept.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

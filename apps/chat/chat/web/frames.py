@@ -4,8 +4,6 @@ A frame that is no JSON object of a known type closes the socket (1003). One of 
 refused, if it says what the refusal is to name; or else it closes the socket (1008).
 """
 
-from __future__ import annotations
-
 import json
 import uuid
 from typing import Annotated, Any, Literal
@@ -158,7 +156,7 @@ def read_frame(text: str) -> ClientFrame | RefusedMessage | CodeSnippetRefused:
         why = error.errors(include_url=False, include_input=False)[0]["msg"]
     try:
         said = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise Closing(1003, "a frame is a JSON object") from None
     if not isinstance(said, dict) or said.get("type") not in _TYPES:
         raise Closing(1003, "a frame of an unknown type")
@@ -171,6 +169,6 @@ def _refusal(said: dict[str, Any], why: str) -> RefusedMessage | CodeSnippetRefu
             return RefusedMessage(message_uid=uuid.UUID(said["messageUid"]), code="invalid", title=why)
         if said["type"] == "UploadHandlerSnippet":
             return CodeSnippetRefused(direction=said["direction"], code="invalid", title=why)
-    except (KeyError, ValueError, AttributeError, TypeError):  # it doesn't say which one it is
+    except KeyError, ValueError, AttributeError, TypeError:  # it doesn't say which one it is
         raise Closing(1008, f"a {said['type']} that can't be answered") from None
     raise Closing(1008, f"a {said['type']} that makes no sense")

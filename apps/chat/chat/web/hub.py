@@ -4,8 +4,6 @@ Lost pushes are found within CONFIRM_SECONDS: then every socket is told the last
 who is there can't be confirmed: for then pushes may find nobody.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """What the web service asks of the router and the scripts service, over HTTP."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager

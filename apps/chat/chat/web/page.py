@@ -1,7 +1,5 @@
 """The page: files that its build leaves. Their names under `/assets` change with what is in them; the page's don't."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from fastapi import APIRouter, Request

@@ -1,7 +1,5 @@
 """Who there is: the list of users for the page, and whether recipients exist. Both may be a little out of date."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Collection, Sequence

@@ -4,8 +4,6 @@ So a busy instance makes few large batches, and an idle one sends each message a
 stays together and in its order.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
@@ -93,7 +91,7 @@ class Publisher:
             try:
                 await self._bus.publish(events)
                 return
-            except (Unavailable, Unknown):
+            except Unavailable, Unknown:
                 if asyncio.get_running_loop().time() + pause > give_up:
                     raise
             await asyncio.sleep(pause)

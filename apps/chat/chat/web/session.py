@@ -3,8 +3,6 @@
 Requests are answered in their order, one batch at a time. What ends the socket is a `Closing`; the first one counts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import time

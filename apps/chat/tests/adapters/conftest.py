@@ -1,11 +1,8 @@
 """The real servers, one of each for all tests here, and what several tests need to wait and to make events."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 import pytest
 
@@ -13,12 +10,11 @@ from chat.events import Event, Topic, conversation_of
 from deploy.process import Server, workspace
 from deploy.servers import Kafka, ObjectStore, PostgreSQL, RabbitMQ, Redis
 
-S = TypeVar("S", bound=Server)
 DEADLINE_SECONDS = 60.0
 """For what takes a second or two when the machine is idle."""
 
 
-def _started(kind: type[S]) -> Iterator[S]:
+def _started[S: Server](kind: type[S]) -> Iterator[S]:
     with workspace() as directory:
         server = kind(directory / "server")
         asyncio.run(server.start())

@@ -3,8 +3,6 @@
 All tests share one Kafka and its topics, so a handler looks at its own test's events only, and lets others go.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import uuid

@@ -1,7 +1,5 @@
 """The tables on a real PostgreSQL: transactions, a server that goes and comes back, and migrations at once."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import uuid

@@ -1,7 +1,5 @@
 """The events of logins on a real RabbitMQ, shared by all tests: each has its own instances, and leaves no exchange."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import AsyncIterator

@@ -1,13 +1,10 @@
 """Who is there: in a real Redis, and in tables."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 from redis.asyncio import Redis as Client
@@ -21,9 +18,6 @@ from chat.commands import Command
 from chat.models import Document
 from chat.problems import Unavailable
 from deploy.servers import Redis
-
-C = TypeVar("C", bound=Document)
-A = TypeVar("A", bound=Document)
 
 
 @pytest.fixture
@@ -184,7 +178,7 @@ async def test_reports_come_into_force_in_the_order_in_which_they_were_made(
     held_up, local = asyncio.Event(), LocalCommands(database)
 
     class Slow:
-        async def submit(self, command: Command[C, A], payload: C) -> A:
+        async def submit[C: Document, A: Document](self, command: Command[C, A], payload: C) -> A:
             await held_up.wait()
             return await local.submit(command, payload)
 
@@ -205,7 +199,7 @@ async def test_a_report_that_fails_is_made_good_by_the_next_confirmation(
     failed = asyncio.Semaphore(0)
 
     class Failing:
-        async def submit(self, command: Command[C, A], payload: C) -> A:
+        async def submit[C: Document, A: Document](self, command: Command[C, A], payload: C) -> A:
             if failure := next(failures, None):
                 failed.release()
                 raise failure

@@ -1,7 +1,5 @@
 """Sources of scripts in a real object store."""
 
-from __future__ import annotations
-
 import uuid
 
 import pytest

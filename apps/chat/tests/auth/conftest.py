@@ -1,7 +1,5 @@
 """The users service as a process of its own, and beside it auth, with notifications for the events of its logins."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import httpx2

@@ -1,7 +1,5 @@
 """Registering and logging in, over HTTP and on both databases."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager

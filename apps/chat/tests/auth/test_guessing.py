@@ -1,7 +1,5 @@
 """Guessing passwords: so many failures of an account or from an address, then a wait, which ends by itself."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """The settings of auto-replies, over HTTP."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any

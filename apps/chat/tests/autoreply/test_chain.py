@@ -1,7 +1,5 @@
 """What the auto-reply service does to messages on their way."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack

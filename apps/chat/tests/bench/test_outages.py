@@ -1,7 +1,5 @@
 """How long something stood still, from attempts at it."""
 
-from __future__ import annotations
-
 import pytest
 
 from bench.outages import BEYOND_SECONDS, Outage, figures, waits

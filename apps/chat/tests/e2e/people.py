@@ -1,7 +1,5 @@
 """People who chat for the chaos tests, and the verdict on what reached them."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Two people at two browsers use all that the page offers, in both deployments."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

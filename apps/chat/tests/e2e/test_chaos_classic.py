@@ -3,8 +3,6 @@
 Unlike in the replicated deployment, much stands still meanwhile; docs/deployments.md tells what.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Sequence

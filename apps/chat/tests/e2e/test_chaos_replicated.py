@@ -1,7 +1,5 @@
 """Fifty people chat while apps and sidecars die: what was accepted reaches everybody once, in one order."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from contextlib import AsyncExitStack

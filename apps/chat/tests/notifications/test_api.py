@@ -1,7 +1,5 @@
 """Logins become notifications: stored once, numbered, pushed, read; on both databases."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -1,7 +1,5 @@
 """A router on each of the databases, and a record of what it pushes."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The router over HTTP: conversations, history, read marks and inboxes."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import AsyncIterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Storing messages: once each, in one order, with numbers that leave no gap."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import uuid

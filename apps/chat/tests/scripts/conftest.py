@@ -1,7 +1,5 @@
 """What runs scripts, one for all tests of a module: a worker takes most of a second to start."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 
 import pytest_asyncio

@@ -1,7 +1,5 @@
 """Uploading, switching, deleting and trying scripts, over HTTP."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator

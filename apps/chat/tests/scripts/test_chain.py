@@ -1,7 +1,5 @@
 """What scripts do to messages on their way."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack

@@ -4,8 +4,6 @@ The interpreter is the one from Maven Central. The services around it (console, 
 `jolie/` has a little one of ours for standard input and output.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

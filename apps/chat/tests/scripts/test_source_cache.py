@@ -1,7 +1,5 @@
 """Sources of scripts at hand."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

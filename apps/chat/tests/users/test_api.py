@@ -1,7 +1,5 @@
 """The CRUD of users, over HTTP and on both databases."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Copies that apply the same commands in the same order hold the same users, refusals included."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from sqlalchemy import select

@@ -1,7 +1,5 @@
 """What callers of the users service are told when a front door answers in its place."""
 
-from __future__ import annotations
-
 import httpx2
 import pytest
 

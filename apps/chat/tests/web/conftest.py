@@ -1,7 +1,5 @@
 """A web instance with its router and users service behind it, and clients that speak to it over real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import time

@@ -4,8 +4,6 @@ The bus loses, doubles, delays and swaps pushes; clients come and go, resume whe
 answered, and some of the time the chain fails although it did its work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import uuid
@@ -85,7 +83,7 @@ class Reader:
             try:
                 async with asyncio.timeout(seconds):
                     await asyncio.gather(self._write(client), self._read(client))
-            except (TimeoutError, ConnectionClosed):
+            except TimeoutError, ConnectionClosed:
                 self.codes.add(client.socket.close_code)
 
     async def _write(self, client: Client) -> None:

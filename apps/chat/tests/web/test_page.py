@@ -1,7 +1,5 @@
 """The page, its headers, and the list of people."""
 
-from __future__ import annotations
-
 from chat.pushes import Notice, Notification, ReadMark
 from tests.conftest import signed_in
 from tests.web.conftest import ANNA, BERT, USERS, Chat

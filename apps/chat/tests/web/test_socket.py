@@ -1,7 +1,5 @@
 """The socket: who may open one, what is said over it, and how it ends."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import socket

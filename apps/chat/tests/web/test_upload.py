@@ -1,7 +1,5 @@
 """Scripts that are uploaded over the socket, to a real scripts service."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from pathlib import Path
 

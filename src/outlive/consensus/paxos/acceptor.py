@@ -5,8 +5,6 @@ and a slot leaves memory only once it belongs to the chosen prefix. What changed
 be durable before any message that vouches for it leaves; the node sees to that.
 """
 
-from __future__ import annotations
-
 from outlive import limits
 from outlive.consensus.core import Recovered
 from outlive.types import Ballot, Batch, Slot, Vote

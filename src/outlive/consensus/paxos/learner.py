@@ -9,8 +9,6 @@ Rules: `chosen` is the end of the contiguous prefix and never falls; values are 
 counted only when the prefix has come to their slot, since only then it is known who votes there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from outlive import limits

@@ -4,8 +4,6 @@ The letters of the papers: Prepare is 1a, Promise 1b, Accept 2a, Accepted 2b ("P
 Support ask, before a ballot is spent, whether it could win; Preempted tells a proposer of a higher ballot.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -5,8 +5,6 @@ Messages to oneself take the same way as to others: a leader counts its own prom
 Each handler begins with the ballots, for a higher one ends every lower leadership.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 

@@ -14,8 +14,6 @@ learns of a higher ballot, from whatever message, resigns before anything else, 
 while LEADING.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection
 

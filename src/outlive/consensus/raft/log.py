@@ -8,8 +8,6 @@ Rules: nothing chosen is ever replaced; an entry is replaced only for one of ano
 after it go too; memory holds a window of entries, and the no-ops of leaders that came to nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

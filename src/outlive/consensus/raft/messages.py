@@ -6,8 +6,6 @@ won. Heartbeat is an AppendEntries without entries and without the check of the 
 alone and waits for no disk. Committed spares whoever took a client's command the wait for the next Append.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -6,8 +6,6 @@ and each handler begins with that. Messages to oneself take the same way as to o
 and a leader its own entries, only once that is durable; but entries leave for the others at once (§10.2.1).
 """
 
-from __future__ import annotations
-
 import enum
 import random
 from collections.abc import Iterable, Sequence

@@ -4,8 +4,6 @@ Entries are sent ahead of the answers to those before. What stays unanswered for
 member is known to agree.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from outlive import limits

@@ -7,8 +7,6 @@
 An archive holds no entry for a directory: unpacking would change who owns /etc.
 """
 
-from __future__ import annotations
-
 import io
 import ipaddress
 import sys
@@ -24,6 +22,7 @@ from outlive.config import RunConfig
 from outlive.durable import replace_file
 from outlive.errors import Misuse
 from outlive.ops import tls
+from outlive.paths import exists
 from outlive.strict_toml import dump
 from outlive.transport.tls import TlsFiles
 
@@ -79,7 +78,7 @@ def write(plan: Plan, directory: Path, new: Iterable[str]) -> list[Path]:
         tls.add_host(directory, label, [plan.hosts[label], *filter(None, [plan.address])])
     for label in plan.hosts:
         replace_file(directory / f"{label}.tar.gz", _pack(_files(plan, label, directory), plan.user), 0o600)
-    for label in load(directory).hosts.keys() - plan.hosts.keys() if (directory / PLAN).exists() else ():
+    for label in load(directory).hosts.keys() - plan.hosts.keys() if exists(directory / PLAN) else ():
         for file in (directory / f"{label}.tar.gz", *TlsFiles.of(directory, label)[1:]):
             file.unlink(missing_ok=True)
     replace_file(directory / PLAN, msgspec.json.encode(plan))

@@ -1,7 +1,5 @@
 """The verbs for replicas on hosts of their own: `serve`, `machines`, `redirect` and `install`."""
 
-from __future__ import annotations
-
 import getpass
 import ipaddress
 import itertools
@@ -26,6 +24,10 @@ from outlive.ops.health_commands import tell_failures
 from outlive.ops.hosts import redirect as rule
 from outlive.ops.options import ProjectFile, setting, settings
 from outlive.ops.project import WORK, Project
+from outlive.paths import exists
+lazy from outlive.ops import tls
+lazy from outlive.ops.hosts import archives
+lazy from outlive.ops.hosts.serve import serve as be_host
 
 machines = typer.Typer(no_args_is_help=True, help="Set plain servers up, one replica on each.")
 
@@ -42,8 +44,6 @@ def serve(
     file: ProjectFile = None,
 ) -> int:
     """Be the one replica on this server, or in this container; the settings name the other hosts."""
-    from outlive.ops.hosts.serve import serve as be_host
-
     run = settings({"command": command or None}, file).run
     try:
         return be_host(run)
@@ -71,9 +71,6 @@ def init(
 
     Run it again to change the command, the settings or the servers: the new archives fit the running cluster.
     """
-    from outlive.ops import tls
-    from outlive.ops.hosts import archives
-
     hosts, name = _hosts([*itertools.takewhile(lambda word: "=" in word, words)]), _name(name)
     flags = {"files": files, "protocol": protocol, "port": port, "app_port": app_port, "replicas": len(hosts)}
     run = settings(flags | {"command": words[len(hosts) :] or None}, file).run
@@ -91,7 +88,7 @@ def init(
         redirect=redirect,
     )
     directory = _directory(directory, name)
-    if (directory / archives.PLAN).exists():
+    if exists(directory / archives.PLAN):
         archives.refuse_misfit(plan, directory)
     else:
         tls.init(directory, name, ())
@@ -111,8 +108,6 @@ def update(
     directory: Directory = None,
 ) -> None:
     """Write the archives again: with more servers, another one for a label, or after `outlive tls renew`."""
-    from outlive.ops.hosts import archives
-
     directory = _directory(directory, _name(name))
     plan = archives.load(directory)
     new = _hosts(hosts) if hosts else {}
@@ -156,7 +151,7 @@ def install(
 def _copy_bundle(volume: Path) -> None:
     """Unless this very build is there: Compose installs again while replicas run from the volume."""
     build, installed = (BUNDLE / "build").read_text(), volume / "installed"
-    if not installed.exists() or installed.read_text() != build:
+    if not exists(installed) or installed.read_text() != build:
         copy = [program("cp"), "--recursive", "--remove-destination", f"{BUNDLE}/.", str(volume)]
         subprocess.run(copy, capture_output=True, text=True, check=True)
         if os.geteuid():  # then it is the service's user

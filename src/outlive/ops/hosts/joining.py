@@ -9,8 +9,6 @@ old number, and two such must never found a second cluster. So the host asks the
     anything else                           it waits, and says for what
 """
 
-from __future__ import annotations
-
 import secrets
 import time
 from collections.abc import Sequence

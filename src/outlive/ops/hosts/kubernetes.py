@@ -3,8 +3,6 @@
 The official client is larger than all the rest of the image, which every pod copies at its start.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ssl
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The other hosts, as their admin listeners show them. All use the same ports."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

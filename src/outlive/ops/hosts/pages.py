@@ -4,8 +4,6 @@ admin_port        under TLS: all of `ops/admin.py`, and /checks, /cluster/status
 admin_port + 1    in the clear, for kubelets and load balancers: only PUBLIC, and /leader
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

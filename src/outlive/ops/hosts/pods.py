@@ -5,8 +5,6 @@ irrelevant: first the member is removed through the log, and only then is its po
 two living pods could have one identity.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 The rule is in `prerouting`, so it holds only for connections from elsewhere. The sidecar still reaches the service.
 """
 
-from __future__ import annotations
-
 import subprocess
 
 from outlive.durable import program

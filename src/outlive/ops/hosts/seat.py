@@ -1,7 +1,5 @@
 """Which replica a host is. That is kept beside the log, so that both are lost together."""
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 
@@ -9,6 +7,7 @@ import msgspec
 
 from outlive.durable import fsync_path, replace_file
 from outlive.errors import IdentityRefused, StorageBroken
+from outlive.paths import exists
 from outlive.storage.identity import MARKER_NAME, claimed_epoch
 
 FILE = "seat.json"
@@ -51,8 +50,8 @@ def how_to_rejoin(data: Path) -> str:
 
 def load(data: Path, name: str) -> Seat:
     """Return the seat in a data directory; an empty one gets a token. Raises Broken, and OSError."""
-    has_log = (data / MARKER_NAME).exists()
-    if not has_log and not (data / FILE).exists():
+    has_log = exists(data / MARKER_NAME)
+    if not has_log and not exists(data / FILE):
         return Seat(name, secrets.token_hex(8)).save(data)
     try:
         seat = msgspec.json.decode((data / FILE).read_bytes(), type=Seat)

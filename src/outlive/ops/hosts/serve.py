@@ -3,8 +3,6 @@
 Something else starts it again when it ends: systemd, a container engine, or the kubelet.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal
@@ -32,6 +30,7 @@ from outlive.ops.hosts.settings import REMOVED
 from outlive.ops.members import Members
 from outlive.ops.sidecar import Sidecar, log_as, run_process
 from outlive.ops.version import mark_for_rebuild
+from outlive.paths import exists
 from outlive.storage.identity import is_in_use
 from outlive.storage.room import drop_ballast
 from outlive.strict_toml import dump
@@ -73,7 +72,7 @@ class Host:
 
     def _prepare(self) -> None:
         with _on_disk(self._data):
-            if not self._seat.replica and any(self._data.with_name(own).exists() for own in ("app", "place")):
+            if not self._seat.replica and any(exists(self._data.with_name(own)) for own in ("app", "place")):
                 mark_for_rebuild(self._data.parent)  # a `contract` service would be believed, with another history
                 self._put_aside("app", "place")
             self._layout, self._served = settings.lay_out(self._run, self._seat)
@@ -172,7 +171,7 @@ class Host:
 
     def _put_aside(self, *names: str) -> None:
         aside = self._data.with_name(REMOVED)
-        for directory in filter(Path.exists, map(self._data.with_name, names)):
+        for directory in filter(exists, map(self._data.with_name, names)):
             aside.mkdir(exist_ok=True)
             remove_tree(aside / directory.name)
             directory.rename(aside / directory.name)

@@ -6,8 +6,6 @@ DATA_DIR/data       the seat, the log, snapshots and the image
          removed    what a former member has left, until the new one votes
 """
 
-from __future__ import annotations
-
 import glob
 import os
 from hashlib import blake2b
@@ -26,6 +24,7 @@ from outlive.ops.layout import Layout
 from outlive.ops.mounts import OWN, may_mount
 from outlive.ops.project import WORK, Project
 from outlive.ops.version import HIDDEN_CHANGED, Stopped, Version, drop_place, replace_project, start_anew
+from outlive.paths import exists, is_dir
 from outlive.storage import Identity
 from outlive.storage.identity import MARKER_NAME
 from outlive.types import ReplicaId
@@ -123,7 +122,7 @@ def lay_out(run: RunConfig, seat: Seat) -> tuple[Layout, Served]:
     """Copy the project, as `outlive run` does. Raises Misuse, IdentityRefused, StorageBroken and OSError."""
     home, here, mounted = data_directory(run), Path.cwd(), run.host.mounted
     files = layout.files_directory(run)
-    if mounted and not (os.path.isdir(mounted) and (home / WORK).is_dir() and (home / WORK).samefile(mounted)):
+    if mounted and not (os.path.isdir(mounted) and is_dir(home / WORK) and (home / WORK).samefile(mounted)):
         raise Misuse(f"{home / WORK} is not mounted at {mounted} - host.mounted", "nothing there would be replicated")
     linked = OWN if files == here and may_mount() else None
     project = None if _runs_in_place(run) else Project(here, large=run.copy, files=files, linked=linked)
@@ -159,7 +158,7 @@ def _admit(run: RunConfig, seat: Seat, now: Served, data: Path) -> None:
 
 
 def _recorded(data: Path) -> Served | None:
-    known = (data / MARKER_NAME).exists() and (data / VERSION).exists()
+    known = exists(data / MARKER_NAME) and exists(data / VERSION)
     return msgspec.json.decode((data / VERSION).read_bytes(), type=Served) if known else None
 
 

@@ -17,8 +17,6 @@ search that takes too long decides nothing, and a shorter window is tried, with 
 shortest is the refused return alone, where nothing is left to decide.
 """
 
-from __future__ import annotations
-
 import functools
 import time
 from collections.abc import Callable, Hashable, Iterable, Sequence

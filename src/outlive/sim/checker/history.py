@@ -7,8 +7,6 @@ return and the answer UNSEEN. A read without a return constrains nothing and is 
 At one instant calls come before returns, so what touches is concurrent: the more lenient of the two readings.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Hashable, Sequence

@@ -5,8 +5,6 @@ time, and a state shares all its entries with those before it. Each node has a s
 (Myers, "An Applicative Random-Access Stack", 1983), so any entry is found in a logarithmic number of steps.
 """
 
-from __future__ import annotations
-
 from collections import Counter as Tally
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass

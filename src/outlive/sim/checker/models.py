@@ -3,8 +3,6 @@
 The keys of a store are independent, so its model is that of one key; the key itself is in the operation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import dataclass
 

@@ -15,8 +15,6 @@ What if. To find out what a refusal rests on, operations can be set aside: such 
 if it is in it, then before its return and with its answer. One that is barred must be left out.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet

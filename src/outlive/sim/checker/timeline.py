@@ -4,8 +4,6 @@ Columns are calls and returns in their order, not seconds: what overlaps in the 
 operations that count as their clients saw them; dotted ones may or may not have taken effect; an arrow never returned.
 """
 
-from __future__ import annotations
-
 import reprlib
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Checks each key of a history on its own, within one bound on time, and words the verdict."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence

@@ -4,8 +4,6 @@ Who has a key sends a write again until it is answered. Who has none sends it on
 not executed: so the outcome of some writes stays unknown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any, cast

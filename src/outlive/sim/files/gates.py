@@ -1,7 +1,5 @@
 """Judges the gates. An answer that leaves too soon does harm only if a crash follows at once, which is rare."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from outlive.files.gate import Client, Gate

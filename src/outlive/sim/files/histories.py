@@ -1,7 +1,5 @@
 """Judges what clients saw of the service's list. The checker has the last word, but these say sooner what is wrong."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from outlive.sim.checker import UNSEEN, Append, Log, Operation, ReadEntries, check

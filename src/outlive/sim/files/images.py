@@ -1,7 +1,5 @@
 """Judges the images: at the same place of the log all replicas hold the same files, and remember the same keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import blake2b
 

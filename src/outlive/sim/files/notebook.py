@@ -4,8 +4,6 @@ Now and then it saves the list anew beside its other work, and gives the new fil
 file that comes and goes as locks do, so that its directory may look as it did before.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Each file is then as it was when the image was last settled, or newer, or empty if it is younger than that.
 """
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

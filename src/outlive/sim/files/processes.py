@@ -1,7 +1,5 @@
 """All that runs of the service on one machine, also what an earlier sidecar has left."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

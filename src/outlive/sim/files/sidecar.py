@@ -1,7 +1,5 @@
 """One life of a replica whose service is replicated by its files, and the machine it runs on."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial

@@ -3,8 +3,6 @@
 A link that is cut carries nothing, and what was sent waits until it is mended. An end whose process dies is reset.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import deque

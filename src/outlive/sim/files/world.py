@@ -1,7 +1,5 @@
 """One seed of a service that is replicated by its files."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Broken cores of either protocol: the real ones with one thing bent."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any

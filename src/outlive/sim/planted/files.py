@@ -3,8 +3,6 @@
 Most rules are a line within a method, so that line is rewritten.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import shutil

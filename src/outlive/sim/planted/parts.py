@@ -1,7 +1,5 @@
 """Bugs in what ships around a core, each as an alteration of the part that has it; and broken doors and disks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Broken Multi-Paxos."""
 
-from __future__ import annotations
-
 import random
 
 from outlive.consensus.core import Effect, Recovered, Send

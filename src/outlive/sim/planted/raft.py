@@ -1,7 +1,5 @@
 """Broken Raft."""
 
-from __future__ import annotations
-
 from outlive.consensus.core import Effect, Event
 from outlive.consensus.raft.messages import Appended
 from outlive.consensus.raft.node import NOBODY, RaftCore

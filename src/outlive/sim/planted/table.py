@@ -1,7 +1,5 @@
 """The planted bugs by name, and the hunt for them."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """One run of one program inside WebAssembly, from a task to its verdict. Knows nothing of processes."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, NoReturn
 
@@ -101,7 +99,7 @@ def _answer(host: Host, task: Task, only_check: bool) -> _Outcome:
     """Judge what the interpreter said: `{"result": …}`, or `{"error": kind, "detail": text, "line": n}`."""
     try:
         answer = json.loads(host.answer.decode(), parse_constant=_no_constant)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return "bad_result", "the result is not JSON", None, None
     match answer:
         case {"error": kind, "detail": str(detail), "line": int() | None as line} if kind in _TOLD:

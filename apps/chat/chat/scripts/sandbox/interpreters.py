@@ -6,8 +6,6 @@ else may write to, since what lies there is machine code that workers run. A fil
 was made from, its first 32 bytes are the digest of its content.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import platform

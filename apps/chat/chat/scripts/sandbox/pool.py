@@ -4,8 +4,6 @@ A worker that dies, hangs past the wall clock or answers nonsense is ended and r
 `crash`. Refuses with SandboxBusyError what would wait behind too many others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """What is asked of the sandbox and what it answers, and the shape that a program's result must have."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass
 from typing import Any, Literal

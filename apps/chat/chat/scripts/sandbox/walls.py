@@ -5,8 +5,6 @@ only the system calls that running a program takes (seccomp: any other ends the 
 room for the process of one run: it can no longer fork, read or open, but only compute, write its answer and end.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -4,8 +4,6 @@ The clock stands still at the task's time, random bytes come from the task's see
 answer go through `host_call` (Python) or the descriptors 0 and 3 (Lua). Asking for anything else ends the run.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Callable

@@ -5,8 +5,6 @@ that runs it and ends. The answer is passed on to stdout only when that process 
 A frame is four bytes of length, big endian, and JSON.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import gc
 import json

@@ -1,7 +1,5 @@
 """axe-core, run in the page as it stands: the test tool comes with the page's development packages."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from playwright.async_api import Page

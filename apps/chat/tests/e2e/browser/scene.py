@@ -1,7 +1,5 @@
 """Three people in the middle of their day, so that each view has something to show."""
 
-from __future__ import annotations
-
 import asyncio
 
 from playwright.async_api import expect

@@ -1,7 +1,5 @@
 """A walk through all views of the page: axe-core sees each in light and in dark, and so does the camera if any."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -4,8 +4,6 @@ Whatever an action leads to is waited for, WAIT_SECONDS at most. `troubles` coll
 errors that nobody caught, and what its content security policy refused.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import AsyncIterator

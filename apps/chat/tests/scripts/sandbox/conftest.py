@@ -1,7 +1,5 @@
 """One sandbox for all tests that only run programs: its workers are what the service has."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """FAULTS §3e: each kind of hostile program, in both languages, is stopped with the error that it is due."""
 
-from __future__ import annotations
-
 import pytest
 
 from chat.scripts.sandbox import Language, Sandbox, Task, guest, interpreters

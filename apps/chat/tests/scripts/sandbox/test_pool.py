@@ -1,7 +1,5 @@
 """Workers that die or hang, the bound on what waits, and what the cache of compiled interpreters refuses."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """What honest programs can do, and the shapes their results must have."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

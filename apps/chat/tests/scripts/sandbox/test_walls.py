@@ -1,7 +1,5 @@
 """The second wall: what native code inside a confined process can't do. Each attempt has a process of its own."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys
