@@ -54,8 +54,8 @@ def remove_tree(path: Path) -> None:
         return
     try:
         shutil.rmtree(path)
-    except (OSError, RecursionError) as error:
-        if is_symlink(path) or (isinstance(error, OSError) and error.errno not in _CURED_BY_FLATTENING):
+    except OSError as error:
+        if is_symlink(path) or error.errno not in _CURED_BY_FLATTENING:
             raise
         _flatten(path)
         shutil.rmtree(path)
@@ -86,7 +86,7 @@ def _flatten(root: Path) -> None:
 def walk(directory: Path, skips: Callable[[Path], bool] = lambda directory: False) -> Iterator[Path]:
     """Yield what is in a directory, parents first, in the order of the names; but no directory that it `skips`.
 
-    It does not recurse, as `os.walk` and `rglob` do: a client may have a service nest a thousand directories.
+    It does not recurse: a client may have a service nest a thousand directories.
     """
     waiting = _last_first(directory)
     while waiting:
@@ -170,17 +170,14 @@ def program(name: str) -> str:
 def real_path[AnyStr: (bytes, str)](path: AnyStr | os.PathLike[AnyStr]) -> AnyStr | None:
     """Return where a path leads, even if nothing is there; None if it takes more links than Linux follows.
 
-    `os.path.realpath` recurses for each link, and a client may have a service chain a thousand.
+    A client may have a service chain a thousand, and `os.path.realpath` would follow them all.
     """
     try:
         os.stat(path)
     except OSError as error:
         if error.errno == errno.ELOOP:
             return None
-    try:
-        return os.path.realpath(os.fspath(path))
-    except RecursionError:  # it goes on after "missing/..", where Linux has stopped
-        return None
+    return os.path.realpath(os.fspath(path))
 
 
 def below(path: str, directory: str) -> str | None:

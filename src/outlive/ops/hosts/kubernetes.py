@@ -24,6 +24,7 @@ class Kubernetes:
         try:
             self._namespace = (ACCOUNT / "namespace").read_text()
             self._tls = ssl.create_default_context(cafile=ACCOUNT / "ca.crt")
+            self._tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # it refuses the authorities of many older clusters
         except OSError as error:
             raise Misuse(f"no service account - {ACCOUNT}", "host.stateful_set is for pods that have one") from error
 
