@@ -58,7 +58,7 @@ class Tokens:
     """Issues and verifies tokens with `secret`, and knows the services' `service_key`."""
 
     def __init__(self, secret: str, service_key: str) -> None:
-        self._secret = secret
+        self._key = jwt.Key.from_secret(secret, "HS256")
         self._service_key = service_key.encode()
         self._jwt = _Strict()
 
@@ -67,7 +67,7 @@ class Tokens:
         now = int(time.time())
         expires_at = now + limits.TOKEN_SECONDS
         claims = {"id": user_id, "username": username, "iat": now, "exp": expires_at, "iss": ISSUER, "aud": AUDIENCE}
-        return jwt.encode(claims, self._secret, "HS256"), expires_at
+        return jwt.encode(claims, self._key, "HS256"), expires_at
 
     def verify(self, token: str) -> Caller:
         """Return whose token it is; raises Refused (401)."""
@@ -76,7 +76,7 @@ class Tokens:
                 raise jwt.InvalidTokenError
             claims = self._jwt.decode(
                 token,
-                self._secret,
+                self._key,
                 algorithms=["HS256"],
                 audience=AUDIENCE,
                 issuer=ISSUER,

@@ -135,7 +135,7 @@ def _advance[K: (int, uuid.UUID)](
 
 
 @cache
-def _advancing(dialect: str, table: Table) -> ReturningInsert[Any]:
+def _advancing(dialect: str, table: Table) -> ReturningInsert[Any, int]:
     """Made once: to put it together takes longer than to execute it."""
     (key,) = table.primary_key.columns
     new = _insert(dialect, table)

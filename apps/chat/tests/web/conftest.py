@@ -115,7 +115,7 @@ def token(user: int, seconds: int = 3600) -> str:
         "iss": "chat-auth",
         "aud": "chat",
     }
-    return jwt.encode(claims, TOKEN_SECRET, "HS256")
+    return jwt.encode(claims, jwt.Key.from_secret(TOKEN_SECRET, "HS256"), "HS256")
 
 
 class Client:
