@@ -17,6 +17,7 @@ from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applier
 from outlive.replica.checkpoints import Checkpoints, Schedule
 from outlive.replica.drivers import DirectoryDriver
+from outlive.replica.excuses import Excuses
 from outlive.replica.notes import Resume, Unrepeatable
 from outlive.replica.place import Place
 from outlive.replica.processes import processes_of
@@ -513,3 +514,27 @@ async def test_a_version_that_is_rolled_back_to_prefers_its_own_snapshot_to_one_
     made(store, 15, version="two")
     with pytest.raises(RestoreFailed, match="it adds /Stock; another version took that snapshot"):
         await restorer.confirm(new)
+
+
+async def test_a_slow_start_keeps_its_snapshot_while_newer_ones_come(tmp_path: Path) -> None:
+    store, ordering = SnapshotStore(tmp_path, CLUSTER), MemoryOrdering([batch_of(command(n)) for n in range(50)])
+    restorer = Restorer(store, DirectoryDriver(tmp_path), ordering, _nobody)
+    snapshot = made(store, 10)
+    assert await restorer.newest() is snapshot
+    for slot in (20, 30, 40):
+        made(store, slot)
+    snapshot.verify()
+    restorer.note_ready(Excuses())
+    made(store, 50)
+    assert sorted(tmp_path.iterdir()) == sorted(one.path for one in store.held[:2])
+
+
+async def test_a_snapshot_that_rots_after_it_was_chosen_has_failed_no_restore(tmp_path: Path) -> None:
+    store, driver = SnapshotStore(tmp_path / "snapshots", CLUSTER), DirectoryDriver(tmp_path / "place")
+    restorer = Restorer(store, driver, MemoryOrdering(), _nobody)
+    store.require_proofs()
+    snapshot = made(store, 10, driver=driver.name)
+    damage(snapshot.path)
+    with pytest.raises(RestoreFailed, match="put aside meanwhile"):
+        await restorer.restore(snapshot)
+    assert not restorer.failure

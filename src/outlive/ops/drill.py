@@ -78,7 +78,7 @@ def _obstacle(config: SidecarConfig) -> str:
 async def perform(config: SidecarConfig, home: Path, job: Job) -> DrillReport:
     """Have a process carry out the job in `home`. Raises ChildProcessError if that is killed.
 
-    It gives way to other processes, except in a cross-check: one that runs out of time finds nothing.
+    It gives way to other processes, such as the service that it checks. A cross-check runs before any of those.
     """
     try:
         (home / SETTINGS).write_bytes(dump(stand_in_config(config, home)).encode())

@@ -175,6 +175,10 @@ class Restorer:
 
     async def newest(self) -> Snapshot | None:
         """Return the snapshot to begin with, verified; None if the log tells everything from the beginning."""
+        self._store.in_restore = await self._choose()
+        return self._store.in_restore
+
+    async def _choose(self) -> Snapshot | None:
         self._restored, self.is_early = None, False
         early, self._early = self._early, None
         await self._wait_for_log()
@@ -258,6 +262,7 @@ class Restorer:
         try:
             await self._using(snapshot, self._driver.restore, snapshot.service_size, snapshot.service())
         except RestoreFailed as error:
+            _refuse_if_put_aside(snapshot)
             self._excuse_once(snapshot, str(error))
             self._pass_over(snapshot)
             self._excuse_rollback(snapshot, str(error))
@@ -301,7 +306,7 @@ class Restorer:
 
         A kill of the service would cost a replay from an earlier start, and have the next deploy refused.
         """
-        if snapshot.hash not in self._failed_once and exists(snapshot.path):
+        if snapshot.hash not in self._failed_once:
             self._failed_once.add(snapshot.hash)
             raise RestoreFailed(f"{why}; snapshot {snapshot.index} is tried once more")
 
@@ -354,6 +359,7 @@ class Restorer:
     def note_ready(self, excused: Excuses) -> None:
         """Learn that the copy has given the agreed answers. If that took an earlier start, the snapshot is to blame."""
         self.reset_counts()
+        self._store.in_restore = None
         wrong, self._detour = self._detour, None
         if wrong is not None and wrong.command not in excused:
             why = LACKS_STATE % wrong.request
@@ -412,6 +418,6 @@ def _slot_of(snapshot: Snapshot | None) -> Slot:
 
 
 def _refuse_if_put_aside(snapshot: Snapshot) -> None:
-    """The log may speak against a snapshot once it is chosen. That is no failure of the service, or of its driver."""
+    """A chosen snapshot may turn out damaged, or the log may speak against it. That is no failure of the service."""
     if not exists(snapshot.path):
-        raise RestoreFailed(f"snapshot {snapshot.index} was put aside meanwhile, so an earlier start is tried")
+        raise RestoreFailed(f"snapshot {snapshot.index} was put aside meanwhile, so another start is tried")

@@ -4,7 +4,7 @@ Each is one file (see `snapshot_file`):
 
     DIRECTORY/<slot>-<hash>.snapshot    whole
     DIRECTORY/<slot>-<hash>.partial     being fetched: of full length, manifest and trailer in place, chunks filled in
-    DIRECTORY/<n>.new                   being written; removed when found at start
+    DIRECTORY/<n>.new                   being written or removed; removed when found at start
     DIRECTORY/<slot>-<hash>.damaged     found damaged, or banned: put aside, never read again
 
 Rules:
@@ -14,7 +14,7 @@ Rules:
 - Which chunks of a partial one are there is never written down: it is told by their hashes.
   A start removes one that a whole snapshot has overtaken.
 - The newest two are kept, and for a while those that a peer is fetching. So is the one where the log starts, the
-  newest that is proven, and the one that a drill is trying.
+  newest that is proven, the one that a drill is trying, and the one that the copy is starting from.
 - One that the service did not take back is used again only when there is nothing else.
 
 Everything here blocks on the disk and may be called from any thread; a reader keeps no file open between two calls.
@@ -162,6 +162,8 @@ class SnapshotStore:
         """The manifest hashes of the last such snapshots. Only these are proven: any other may not be restorable."""
         self.in_drill: Slot = 0
         """The slot of the snapshot that the last drill here began with."""
+        self.in_restore: Snapshot | None = None
+        """What the copy is starting from. A slow start would otherwise lose it to newer ones, again and again."""
         self.log_start: Callable[[], Slot] = lambda: 0
         """Returns the slot up to which the log is cut. Unlike `proven_slot`, that is still known after a restart."""
         self.doubted: frozenset[bytes] = frozenset()
@@ -266,7 +268,7 @@ class SnapshotStore:
         return None
 
     def _on_unreadable(self, snapshot: Snapshot, error: Exception) -> None:
-        """Set a snapshot aside that can't be read, unless it is we who lack something."""
+        """Put a snapshot aside that can't be read, unless it is we who lack something."""
         if isinstance(error, OSError) and error.errno in _NO_DAMAGE:
             log.warning("snapshot can't be read now", name=snapshot.path.name, why=error.strerror)
         elif isinstance(error, OSError) and not isinstance(error, FileNotFoundError):
@@ -387,7 +389,9 @@ class SnapshotStore:
             self._held = tuple(sorted((snapshot, *others), key=lambda one: one.slot, reverse=True))
             self._unread = tuple(other for other in self._unread if other.hash != snapshot.hash)
             self._aside_is_stale = True
-            self._prune()
+            needless = self._prune()
+        for path in needless:  # without the lock: a large file takes long, and the event loop may want the lock
+            path.unlink(missing_ok=True)
 
     def release(self) -> bool:
         """Remove all snapshots that no peer is fetching; return whether none is left."""
@@ -435,7 +439,8 @@ class SnapshotStore:
             self._directory.mkdir(mode=0o700, exist_ok=True)
             fsync_path(self._directory.parent)
 
-    def _prune(self) -> None:
+    def _prune(self) -> list[Path]:
+        """Let go of those that are no longer needed. Return their files, renamed: the same one may come again."""
         now = self._clock()
         self._pins = {one: at for one, at in self._pins.items() if now - at < limits.SNAPSHOT_PIN_SECONDS}
         older = self._held[limits.SNAPSHOTS_KEPT :]
@@ -446,16 +451,19 @@ class SnapshotStore:
         in_drill = [one for one in self.held if drill_is_open and one.slot == self.in_drill]
         first_slot = min((one.slot for one in self._held if one.slot >= start > 0), default=None)
         first = [one for one in self._held if one.slot == first_slot]  # an own one may share it with the proven one
-        needless = {one.hash for one in older} - {one.hash for one in (*pinned, *proven, *in_drill, *first)}
-        for one in older:
-            if one.hash in needless:
-                one.path.unlink(missing_ok=True)
-        self._held = tuple(one for one in self._held if one.hash not in needless)
-        overtaken = [one for one in self._unread if start != one.slot < self._held[0].slot]
-        for one in overtaken:
-            one.path.unlink(missing_ok=True)
-        self._unread = tuple(one for one in self._unread if one not in overtaken)
+        kept = {one.hash for one in (*pinned, *proven, *in_drill, *first, self.in_restore) if one is not None}
+        needless = [one for one in older if one.hash not in kept]
+        needless += [one for one in self._unread if start != one.slot < self._held[0].slot]
+        self._held = tuple(one for one in self._held if one not in needless)
+        self._unread = tuple(one for one in self._unread if one not in needless)
         self.doubted &= {one.hash for one in (*self._held, *self._unread)}
+        return [self._as_draft(one.path) for one in needless]
+
+    def _as_draft(self, path: Path) -> Path:
+        draft = self._directory / f"{next(self._numbers)}{NEW}"
+        with contextlib.suppress(FileNotFoundError):  # it was taken away
+            path.rename(draft)
+        return draft
 
     # --- what is found at start --------------------------------------------------------------------------------------
 
