@@ -75,7 +75,8 @@ def test_a_service_that_gives_up_root_may_write_where_it_did_in_the_project(clus
     for path in (project, project / "todo.db"):
         shutil.chown(path, "nobody")
     app = project / "app.py"
-    app.write_text(app.read_text().replace("database = ", f"os.setuid({project.stat().st_uid})\ndatabase = "))
+    gives_up = f"import encodings.idna; os.setuid({project.stat().st_uid})"  # Python itself may lie in root's home
+    app.write_text(app.read_text().replace("database = ", f"{gives_up}\ndatabase = "))
     cluster = clusters.start([sys.executable, "app.py"], project=project)
     with Client(cluster.urls()[0]) as client:
         assert client.ask("POST", "/", b"one").status == 200

@@ -75,6 +75,11 @@ def confine(*, insecure: bool = False) -> Cell:
     return Cell()
 
 
+def fork() -> int:
+    """Fork a confined process. `os.fork` opens a file to count the threads, which ends it; and there is only one."""
+    return _checked(_libc.fork(), "fork")
+
+
 def _limits() -> None:
     for limit, value in {
         resource.RLIMIT_AS: ADDRESS_SPACE_BYTES_MAX,

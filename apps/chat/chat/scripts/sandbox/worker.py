@@ -19,7 +19,7 @@ from chat.scripts.sandbox.guest import run
 from chat.scripts.sandbox.interpreters import Interpreter, load
 from chat.scripts.sandbox.limits import FRAME_BYTES_MAX
 from chat.scripts.sandbox.tasks import Language, Task, Verdict
-from chat.scripts.sandbox.walls import Cell, WallError, confine
+from chat.scripts.sandbox.walls import Cell, WallError, confine, fork
 
 _STDIN, _STDOUT, _STDERR = range(3)
 
@@ -44,7 +44,7 @@ def _in_a_process_of_its_own(
     cell: Cell, engine: Engine, interpreters: dict[Language, Interpreter], request: dict[str, Any]
 ) -> bytes:
     reader, writer = os.pipe()
-    child = os.fork()
+    child = fork()
     if child == 0:
         os.close(reader)
         _run_and_end(cell, engine, interpreters, request, writer)
