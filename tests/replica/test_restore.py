@@ -13,6 +13,7 @@ from tests.replica.parts import ALONE, MemoryOrdering, Request, agreeing, batch_
 from tests.storage.made import CLUSTER, made
 
 from outlive import limits
+from outlive.paths import matching
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applier
 from outlive.replica.checkpoints import Checkpoints, Schedule
@@ -526,7 +527,7 @@ async def test_a_slow_start_keeps_its_snapshot_while_newer_ones_come(tmp_path: P
     snapshot.verify()
     restorer.note_ready(Excuses())
     made(store, 50)
-    assert sorted(tmp_path.iterdir()) == sorted(one.path for one in store.held[:2])
+    assert matching(tmp_path, "*") == sorted(one.path for one in store.held[:2])
 
 
 async def test_a_snapshot_that_rots_after_it_was_chosen_has_failed_no_restore(tmp_path: Path) -> None:

@@ -251,9 +251,16 @@ def run_process(living: Coroutine[Any, Any, int], loop: str, name: str) -> int:
 
 def _end(error: Broken) -> NoReturn:
     """End at once: what this process knows is no longer vouched for."""
-    log.critical("ended", error=error.what, hint=error.hint, exit_code=error.exit_code)
-    sys.stderr.flush()
-    os._exit(error.exit_code)
+    _exit(error.exit_code, "ended", error=error.what, hint=error.hint, exit_code=error.exit_code)
+
+
+def _exit(code: int, event: str, **fields: object) -> NoReturn:
+    """Log why, and exit even if that fails. Without memory it does, and the event loop would swallow that error."""
+    try:
+        log.critical(event, **fields)
+        sys.stderr.flush()
+    finally:
+        os._exit(code)
 
 
 def _crash(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
@@ -264,9 +271,7 @@ def _crash(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
     if isinstance(error, OSError) and error.errno in OUT_OF_DESCRIPTORS:
         log.error("out of file descriptors", what=context.get("message"))  # the loop tries again
         return
-    log.critical("invariant broken", what=context.get("message"), exc_info=error)
-    sys.stderr.flush()
-    os._exit(Broken.exit_code)
+    _exit(Broken.exit_code, "invariant broken", what=context.get("message"), exc_info=error)
 
 
 def _all_descriptors() -> int:

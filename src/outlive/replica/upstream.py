@@ -19,6 +19,7 @@ from outlive.addresses import split_address
 from outlive.protocols.fields import SAFE_METHODS, HttpLimits
 from outlive.replica.calls import Answer, CallFailed, Connection, Fate, connect
 from outlive.replica.service import Service
+from outlive.tasks import start_watched
 
 UNWANTED = CallFailed(Fate.NOT_SENT, "nobody waits for it any more")
 RESTARTING = "the service is being restarted"
@@ -196,7 +197,7 @@ class Upstream:
             else:
                 self._full[self._with_room.pop()] = None
         if len(self._full) + len(self._connecting) < self._connections_max:
-            task = self._loop.create_task(self._connect(waiting, self._resets))
+            task = start_watched(self._connect(waiting, self._resets))
             self._connecting[task] = self._loop.time()
             task.add_done_callback(lambda ended: self._connecting.pop(ended, None))
         elif len(self._queue) < limits.IN_FLIGHT_MAX:
