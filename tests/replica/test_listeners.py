@@ -33,6 +33,7 @@ sys.stdin.read()
 
 
 async def start(program: str) -> asyncio.subprocess.Process:
+    """End it with `communicate`: `wait` may return while its pipes are open, and a later test would get the warning."""
     command = (sys.executable, "-c", program)
     pipe = asyncio.subprocess.PIPE
     return await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, start_new_session=True)
@@ -45,7 +46,7 @@ async def test_each_process_is_known_by_where_it_listens() -> None:
     one, two = (("127.0.0.1", port) for port in ports)
     assert listening([process.pid, child]) == {process.pid: {one}, child: {one, two}}
     os.killpg(process.pid, signal.SIGKILL)
-    await process.wait()
+    await process.communicate()
     assert listening([process.pid]) == {}
 
 
@@ -79,7 +80,7 @@ async def test_a_worker_that_has_a_process_pool_is_no_master() -> None:
     assert listening([job])
     found = siblings(listening([master.pid, worker, pool]))
     os.killpg(master.pid, signal.SIGKILL)
-    await master.wait()
+    await master.communicate()
     assert found == {}
 
 
@@ -92,7 +93,7 @@ async def test_who_lives_is_known_when_descriptors_have_run_out() -> None:
     with no_descriptors_left():
         assert not lives.any_dying()
         process.kill()
-        await process.wait()
+        await process.communicate()
         assert lives.any_dying()
 
 
@@ -110,7 +111,7 @@ async def test_a_process_that_becomes_another_program_has_ended() -> None:
             await asyncio.sleep(0.01)
     assert lives.ended.is_set()
     process.kill()
-    await process.wait()
+    await process.communicate()
 
 
 MOVES = """
@@ -136,7 +137,7 @@ async def test_a_socket_is_gone_only_with_its_last_descriptor() -> None:
         await process.stdout.readline()
         assert lives.any_dying() == gone
     process.kill()
-    await process.wait()
+    await process.communicate()
 
 
 async def watch_two() -> None:
@@ -149,12 +150,12 @@ async def watch_two() -> None:
     two.kill()
     async with asyncio.timeout(10):
         await lives.ended.wait()
-    await two.wait()
+    await two.communicate()
     late = Lives()
     late.add(two.pid)
     assert late.ended.is_set()
     one.kill()
-    await one.wait()
+    await one.communicate()
     lives.close()
 
 
