@@ -113,7 +113,7 @@ MAJORITY_WATCH_SECONDS = 1.0
 """How often a replica asks whether a majority still answers."""
 
 MAJORITY_SECONDS_MAX = 3.0
-"""A replica that no majority answers for so long is not ready; an election is over sooner."""
+"""A replica that no majority answers for so long says that it is not ready; an election is over sooner."""
 
 IN_FLIGHT_MAX = 2048
 """Calls one replica holds for its clients; past it new ones are refused with 503 `overloaded`."""

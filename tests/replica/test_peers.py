@@ -91,3 +91,15 @@ def test_a_vote_does_not_count_if_it_rests_on_answers_that_cannot_be_checked_her
         newcomer.hear(wrong.me, CODEC.encode(Answers(1, answer(1, mood=1) + answer(2, mood=1), 0, 1, 0, KIND)))
         assert newcomer.agreement.agreed == 1
         assert crowd.calm_down(away=set())
+
+
+@pytest.mark.parametrize("count", [3, 5])
+def test_a_fast_clock_that_is_cut_off_is_still_outvoted(count: int) -> None:
+    """Its write may be ordered once it is back, and the agreed time never goes back."""
+    with Crowd(count) as crowd:
+        fast, other, *_ = crowd.copies.values()
+        fast.agreement._now_ms = lambda: other._now_ms() + 10**12
+        crowd.pass_time()
+        crowd.away = {fast.me}
+        crowd.pass_time(2 * limits.PEER_AWAY_SECONDS)
+        assert abs(fast.agreement.median_ms - other._now_ms()) < 10

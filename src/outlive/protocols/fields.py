@@ -43,7 +43,7 @@ HOP_BY_HOP = frozenset(
 """Fields that end at this hop (RFC 9110 §7.6.1), nominated by Connection or not."""
 
 INTERNAL = (b"outlive-", b"x-smr-", b"log-index")
-"""How the names begin that only Outlive and its forerunner set; from anyone else they are dropped."""
+"""How the names begin that only Outlive and its forerunner set in a request. A client's are dropped."""
 
 NEVER_NOMINATED = frozenset(
     {

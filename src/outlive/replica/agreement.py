@@ -167,7 +167,7 @@ class Agreement:
     @property
     def median_ms(self) -> int:
         """The median of the wall clocks that are heard: see `Peers.median_ms`."""
-        return self._peers.median_ms(self._now_ms())
+        return self._peers.median_ms(self._now_ms(), self._ahead.electorate.voters)
 
     def restart(self, index: Index) -> None:
         """The service stands at `index`, as a snapshot has it, and executes again what comes after."""

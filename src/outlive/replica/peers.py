@@ -161,14 +161,17 @@ class Peers(dict[ReplicaId, Peer]):
         here = self.here()
         return any(peer.can_tell(index) for peer in here) or len(here) < voters // 2
 
-    def median_ms(self, own_ms: int) -> int:
+    def median_ms(self, own_ms: int, voters: tuple[ReplicaId, ...]) -> int:
         """Return the median of this replica's wall clock and of those that were heard lately.
 
         Of two it is the slower one. The agreed time never goes back, so a fast clock would do lasting harm. A slow one
         only makes that time stand still until a third clock is heard.
+        Without a majority, the other voters count as they were last heard: a write taken now may be ordered later.
         """
-        now = self._clock()
-        return median_low([own_ms, *(peer.time_ms + round(1000 * (now - peer.heard_at)) for peer in self.here())])
+        now, heard = self._clock(), self.here()
+        if len(heard) < len(voters) // 2:
+            heard += [self[voter] for voter in voters if voter in self and not self.is_here(voter)]
+        return median_low([own_ms, *(peer.time_ms + round(1000 * (now - peer.heard_at)) for peer in heard)])
 
     def gap_end(self, index: Index, connected: tuple[ReplicaId, ...]) -> Index:
         """Return how far from `index` on no peer has the answers that they agreed on; 0 if one has, or may have."""
