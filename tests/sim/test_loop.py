@@ -107,6 +107,7 @@ def test_no_finally_is_run_for_a_killed_process_until_it_is_buried() -> None:
         try:
             await asyncio.Event().wait()
         finally:
+            asyncio.get_running_loop().create_task(main())  # it is never begun
             seen.append("awaits")
             await asyncio.Event().wait()
             seen.append("never")

@@ -95,12 +95,14 @@ class Loop(Process, asyncio.AbstractEventLoop):
 
     def happen(self, action: Callable[[], object]) -> None:
         """Let something happen within this loop."""
-        if not self.alive:
-            return
+        if self.alive:
+            self._within(super().happen, action)
+
+    def _within[T](self, do: Callable[[T], None], what: T) -> None:
         before = asyncio._get_running_loop()
         asyncio._set_running_loop(self)
         try:
-            super().happen(action)
+            do(what)
         finally:
             asyncio._set_running_loop(before)
 
@@ -113,7 +115,7 @@ class Loop(Process, asyncio.AbstractEventLoop):
         """Take apart what was under way. The world has ended: what a `finally` still does changes nothing any more."""
         self.kill()
         for task in self._left:
-            _close(task.get_coro())
+            self._within(_close, task.get_coro())  # a `finally` may ask for the running loop
         self._left.clear()
 
     # --- asyncio.AbstractEventLoop -----------------------------------------------------------------------------------
