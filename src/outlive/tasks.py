@@ -18,6 +18,15 @@ def start_watched(work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
     return task
 
 
+class WatchedTasks(set[asyncio.Task[None]]):
+    """Those that still work. The loop does not keep its tasks alive."""
+
+    def start(self, work: Coroutine[Any, Any, None]) -> None:
+        """Start one more, as `start_watched` does."""
+        self.add(task := start_watched(work))
+        task.add_done_callback(self.discard)
+
+
 def _raise_failure(task: asyncio.Task[None]) -> None:
     if task.cancelled() or (error := task.exception()) is None:
         return

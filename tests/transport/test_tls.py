@@ -69,7 +69,7 @@ def client_context(directory: Path, name: str) -> ssl.SSLContext:
 
 @asynccontextmanager
 async def coming(
-    host: Host, context: ssl.SSLContext
+    host: Host, context: ssl.SSLContext | None
 ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
     name, _, port = host.address.partition(":")
     reader, writer = await asyncio.open_connection(name, int(port), ssl=context)
@@ -98,6 +98,19 @@ class TestConnections:
             await until(lambda: secured.heard == [(PEER, b"one")])
             version = writer.get_extra_info("ssl_object").version()
             assert version == "TLSv1.3"
+
+    async def test_an_unexpected_failure_in_a_handshake_is_reported(
+        self, secured: Host, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        def fail(*given: object, **named: object) -> None:
+            raise MemoryError
+
+        loop, reported = asyncio.get_running_loop(), list[BaseException]()
+        loop.set_exception_handler(lambda _, context: reported.append(context["exception"]))
+        monkeypatch.setattr(loop, "start_tls", fail)
+        async with coming(secured, None):
+            await until(lambda: reported)
+        assert isinstance(reported[0].__cause__, MemoryError)
 
     async def test_the_certificate_of_another_replica_is_refused(self, secured: Host, certificates: Path) -> None:
         with capture_logs() as logs:

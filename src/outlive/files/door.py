@@ -6,6 +6,7 @@ from typing import cast
 
 from outlive import limits
 from outlive.files.gate import Client, expect_more
+from outlive.tasks import start_watched
 
 Connect = Callable[[asyncio.Transport], Awaitable[Client | None]]
 """Connects a new client to the service; returns None while that can't be done."""
@@ -31,7 +32,7 @@ class Door(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         self._transport.pause_reading()
         expect_more(self._transport)
-        self._finding = asyncio.get_running_loop().create_task(self._find())
+        self._finding = start_watched(self._find())
 
     async def _find(self) -> None:
         loop = asyncio.get_running_loop()

@@ -29,6 +29,7 @@ from outlive.files.keys import UNKNOWN
 from outlive.protocols.problems import problem
 from outlive.protocols.requests import BadRequest
 from outlive.protocols.responses import response_bytes
+from outlive.tasks import start_watched
 from outlive.types import Outcome
 
 NOBODY = problem(
@@ -131,7 +132,7 @@ class HttpDoor(asyncio.Protocol):
     def _look_for_service(self) -> None:
         self._client.pause_reading()
         if self._finding is None:
-            self._finding = asyncio.get_running_loop().create_task(self._find())
+            self._finding = start_watched(self._find())
 
     async def _find(self) -> None:
         try:

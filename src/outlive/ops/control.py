@@ -30,6 +30,7 @@ from outlive.ops.rundir import RunInfo
 from outlive.protocols.problems import problem
 from outlive.protocols.requests import Request
 from outlive.strict_toml import suggest
+from outlive.tasks import WatchedTasks
 from outlive.types import Outcome
 
 _NOT_ANSWERING = ("paused", "silent", "restarting", "stopped")
@@ -67,7 +68,7 @@ class Control:
     def __init__(self, run: Run) -> None:
         port = urlsplit(run.info.admin_url).port
         self._run = run
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = WatchedTasks()
         self._hosts = {f"{host}:{port}".encode() for host in ("127.0.0.1", "localhost")}
 
     def handle(self, request: Request, respond: Respond) -> None:
@@ -117,9 +118,7 @@ class Control:
             except OutliveError as error:
                 respond(problem(409, "change_refused", error.what, error.hint), b"", False)
 
-        task = asyncio.get_running_loop().create_task(answer())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(answer())
 
     def _refusal(self, request: Request) -> Outcome | None:
         if request.get(b"origin") is not None:

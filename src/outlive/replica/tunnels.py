@@ -18,6 +18,7 @@ from outlive.replica.broken_off import BAD_UPSTREAM
 from outlive.replica.calls import CallFailed, connect
 from outlive.replica.reads import READ_TIMEOUT, SERVICE_DOWN
 from outlive.replica.relay import Tunnel
+from outlive.tasks import WatchedTasks
 from outlive.types import Call, Outcome
 
 
@@ -112,7 +113,7 @@ class Tunnels:
         self._tunnels_max = tunnels_max
         self._upgrades: set[Upgrade] = set()
         """Those that are opening, and those that are tunnels by now."""
-        self._opening: set[asyncio.Task[None]] = set()
+        self._opening = WatchedTasks()
         self._last_gone_at = float("-inf")
 
     def __len__(self) -> int:
@@ -142,9 +143,7 @@ class Tunnels:
         """
         upgrade = Upgrade(self._http, call, accept, self._on_gone)
         self._upgrades.add(upgrade)
-        task = asyncio.create_task(self._open(upgrade, deadline, done))
-        self._opening.add(task)
-        task.add_done_callback(self._opening.discard)
+        self._opening.start(self._open(upgrade, deadline, done))
 
     async def close(self) -> None:
         """Drop those that are opening; tunnels are their clients' to close."""

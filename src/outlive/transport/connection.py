@@ -25,6 +25,7 @@ from outlive.limits import (
     STATE_YIELD_BYTES,
     UNGREETED_CONNECTIONS_MAX,
 )
+from outlive.tasks import start_watched
 from outlive.transport.greeter import Greeter
 from outlive.transport.tls import Credentials, certified_uris, handshake_fault
 from outlive.wire import Channel, FrameReader, Hello
@@ -154,7 +155,7 @@ class Connection(asyncio.Protocol, ABC):
             self._begin(self.transport)
         else:
             self.transport.pause_reading()
-            self._securing = loop.create_task(self._secure(self.gate.credentials))
+            self._securing = start_watched(self._secure(self.gate.credentials))
             loop.call_soon(loop.call_soon, self._hand_over)  # behind what start_tls schedules
 
     def data_received(self, data: bytes) -> None:

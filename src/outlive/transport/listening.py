@@ -11,11 +11,11 @@ import socket
 from collections.abc import Callable, Sequence
 
 from outlive import limits
+from outlive.tasks import WatchedTasks
 
 ACCEPT_TURNS = 5
 """Of the loop, until the protocol of a connection that it has accepted is told so."""
-_connecting: set[asyncio.Task[None]] = set()
-"""The loop does not keep its tasks alive."""
+_connecting = WatchedTasks()
 
 
 def close_soon(server: asyncio.Server) -> None:
@@ -43,8 +43,7 @@ def _accept_last(server: asyncio.Server, protocol: Callable[[], asyncio.Protocol
         with contextlib.suppress(OSError), socket.socket(fileno=os.dup(listener.fileno())) as own:
             with contextlib.suppress(BlockingIOError):
                 for _ in range(limits.WAITING_CLIENTS_MAX):  # or a flood would keep us here
-                    _connecting.add(task := asyncio.create_task(_connect(own.accept()[0], protocol)))
-                    task.add_done_callback(_connecting.discard)
+                    _connecting.start(_connect(own.accept()[0], protocol))
             own.shutdown(socket.SHUT_RD)
 
 

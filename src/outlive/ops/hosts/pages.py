@@ -17,6 +17,7 @@ from outlive.ops.hosts.others import Row
 from outlive.ops.members import JSON
 from outlive.protocols.problems import problem
 from outlive.protocols.requests import Request
+from outlive.tasks import WatchedTasks
 from outlive.types import Outcome
 
 PUBLIC = (b"/livez", b"/readyz", b"/healthcheck", b"/metrics")
@@ -44,7 +45,7 @@ class Pages:
         self.status = status
         self._checks = checks
         self._gather = gather
-        self._answering: set[asyncio.Task[None]] = set()
+        self._answering = WatchedTasks()
 
     def handle(self, request: Request, respond: Respond) -> None:
         """Answer one request."""
@@ -61,8 +62,7 @@ class Pages:
         if len(self._answering) >= ANSWERING_MAX:
             respond(BUSY, b"", False)
             return
-        self._answering.add(task := asyncio.create_task(self._answer(path, respond)))
-        task.add_done_callback(self._answering.discard)
+        self._answering.start(self._answer(path, respond))
 
     async def _answer(self, path: str, respond: Respond) -> None:
         if path == "/checks":
