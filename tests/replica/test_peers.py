@@ -103,3 +103,13 @@ def test_a_fast_clock_that_is_cut_off_is_still_outvoted(count: int) -> None:
         crowd.away = {fast.me}
         crowd.pass_time(2 * limits.PEER_AWAY_SECONDS)
         assert abs(fast.agreement.median_ms - other._now_ms()) < 10
+
+
+@pytest.mark.parametrize(("count", "needed"), [(1, 0), (2, 1), (3, 1), (5, 2)])
+def test_a_clock_is_outvoted_only_once_most_were_heard(count: int, needed: int) -> None:
+    with Crowd(count) as crowd:
+        one, *others = crowd.copies.values()
+        for other in others[:needed]:
+            assert not one.agreement.voters.most_were_heard
+            one.hear(other.me, CODEC.encode(Answers(1, b"", 0, 1, 0, KIND)))
+        assert one.agreement.voters.most_were_heard

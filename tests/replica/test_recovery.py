@@ -27,6 +27,7 @@ from outlive.replica.broken_off import BAD_UPSTREAM, broken_off
 from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.notes import Resume
 from outlive.replica.peers import CODEC, Answers
+from outlive.replica.voters import Voters
 from outlive.types import Outcome, ReplicaId, Slot
 
 
@@ -581,3 +582,18 @@ async def test_what_is_ordered_while_the_service_loads_was_not_answered_before_a
     copy.deliver(1)
     copy.run()
     await until(lambda: copy.majority.agreement.forgotten_until == 1, 5)
+
+
+async def test_a_copy_that_has_heard_no_other_clock_does_not_move_the_agreed_time(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its own may be fast, as after a boot, and the agreed time never goes back."""
+    beats: list[bytes] = []
+    with monkeypatch.context() as patch:
+        patch.setattr(Voters, "most_were_heard", False)
+        patch.setattr(copy.majority.agreement, "on_message", lambda sender, payload: beats.append(payload))
+        copy.run()
+        assert copy.majority.rulings.tell(Resume(1, force=False))
+        await until(lambda: copy.applier.applied == 1 and len(beats) > 8)
+        assert (copy.recovery.ready, copy.applier.time_ms) == (False, 0)
+    await copy.ready()

@@ -294,8 +294,7 @@ class Recovery:
         while True:
             while not await self._is_level():
                 pass
-            # Or a copy that has parted would serve after each start.
-            if self._majority.logs.is_in_doubt() or self._majority.histories.is_in_doubt():
+            if self._awaits_peers():
                 await asyncio.sleep(limits.ANSWERS_BEAT_SECONDS)
                 continue
             self._rebuilds.reset()
@@ -309,6 +308,12 @@ class Recovery:
             self._enter("ready")
             await self._fallen_behind()
             self._enter("lagging")
+
+    def _awaits_peers(self) -> bool:
+        """Or a copy that has parted would serve after each start, and a fast clock could set the agreed time."""
+        majority = self._majority
+        may_have_parted = majority.logs.is_in_doubt() or majority.histories.is_in_doubt()
+        return may_have_parted or not majority.agreement.voters.most_were_heard
 
     def _reset_restore_counts(self) -> None:
         """Don't count the starts so far against the snapshot: after RESTORES_MAX of them it is doubted."""

@@ -191,7 +191,9 @@ class Rulings:
 
     def tell(self, note: Note) -> bool:
         """Have a note ordered; False if that is not possible now."""
-        command = note_command(note, self._new_id(), self._ahead.known, self._agreement.median_ms)
+        # This replica's own clock may be fast, and the agreed time never goes back. 0 leaves that as it is.
+        time_ms = self._agreement.median_ms if self._agreement.voters.most_were_heard else 0
+        command = note_command(note, self._new_id(), self._ahead.known, time_ms)
         return self._ordering.propose(encode_batch([encode_command(command)]), while_low=True)
 
     def disown_again(self) -> None:

@@ -33,6 +33,11 @@ class Voters:
         self._changed_by: Index = 0
         """All commands after this one were ordered under that membership."""
 
+    @property
+    def most_were_heard(self) -> bool:
+        """Whether enough peers were heard in this life to outvote this replica's clock."""
+        return len(self._peers) >= len(self._ahead.electorate.voters) // 2
+
     def may_contradict(self, index: Index, digest: bytes, reported: Mapping[ReplicaId, bytes]) -> bool:
         """Say whether earlier voters may have agreed on another answer than `digest`. The log has those `reported`.
 
