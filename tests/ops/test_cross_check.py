@@ -307,3 +307,26 @@ def test_the_check_takes_the_longest_log_that_leads_to_the_snapshot(
 def test_the_check_takes_no_votes_that_were_never_chosen(tmp_path: Path) -> None:
     deposed, sound = with_log(tmp_path / "r1", 0, 3, Ballot(0, ReplicaId(3))), with_log(tmp_path / "r2", 1, 3)
     assert cross_check._to_check(deposed, [deposed, sound], (), drops_log=False) == sound
+
+
+def test_a_deploy_is_refused_if_the_record_of_answers_cannot_be_read(tmp_path: Path) -> None:
+    """The check would not know which requests had failed."""
+    replica = left(tmp_path)
+    (replica.directory / "answers" / "ledger").mkdir(parents=True)
+    with pytest.raises(IdentityRefused, match=r"could not be checked.*ledger"):
+        cross_check.check_snapshots([replica], "one", RunConfig(), print, drops_log=True)
+
+
+def test_a_deploy_is_refused_if_a_log_fails_while_one_is_chosen_for_the_check(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It may be the only log that is long enough, and a check without a log passes."""
+
+    def fail(*given: object) -> None:
+        raise StorageBroken("the log can't be read")
+
+    replica = left(tmp_path)
+    monkeypatch.setattr(Stopped, "log_leads_to", fail)
+    with pytest.raises(IdentityRefused, match=r"could not be checked.*the log can't be read"):
+        cross_check.check_snapshots([replica], "one", RunConfig(), print, drops_log=True)
+    assert "leave state out" in notes_on(replica)[0]

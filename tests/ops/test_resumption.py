@@ -227,7 +227,7 @@ def test_stop_names_a_replica_that_alone_lacks_the_last_snapshot(
     left: Left, capsys: pytest.CaptureFixture[str], confirmed_before_the_stop: int
 ) -> None:
     commands._warn_before_deploy(
-        left.directory, [{"confirmed": confirmed_before_the_stop, "blocking_letter": 0, "log_kept_why": ""}]
+        left.directory, [{"confirmed": confirmed_before_the_stop, "blocking_letters": [], "log_kept_why": ""}]
     )
     assert "no last snapshot was taken at r3;" in capsys.readouterr().err
 
@@ -238,7 +238,7 @@ def test_stop_says_if_a_migration_is_in_no_snapshot(
 ) -> None:
     left.resume("passed")
     left.directory.remember(msgspec.structs.replace(left.cluster, versions=[ran], may_have_migrated=True))
-    commands._warn_before_deploy(left.directory, [{"confirmed": 2, "blocking_letter": 0, "log_kept_why": ""}])
+    commands._warn_before_deploy(left.directory, [{"confirmed": 2, "blocking_letters": [], "log_kept_why": ""}])
     assert (commands.MIGRATED_AT_STOP in capsys.readouterr().err) == warns
 
 
@@ -301,3 +301,12 @@ def test_nor_if_there_is_no_snapshot(left: Left, now: Version) -> None:
     resumed = resumption.Resumption(RunConfig(), left.directory, notes.append, None)
     resumed.check_kept_log(resumed.prepare(left.cluster, now, keep_log=True), now, {})
     assert notes == ([] if now == VERSION else [f"warning: {resumption.ONLY_ANSWERS}"])
+
+
+def test_a_record_of_answers_that_cannot_be_read_stops_a_deploy_and_no_other_run(left: Left) -> None:
+    """It may be the one that shows another log, which a deploy would drop."""
+    (left.replicas[2].directory / "answers" / "ledger").mkdir(parents=True)
+    assert left.resume("passed") == [2, 2, 2]
+    deploy = resumption.Resumption(RunConfig(snapshot=SnapshotConfig(driver="http")), left.directory, print, None)
+    with pytest.raises(StorageBroken, match="the answers of r3 can't be read"):
+        deploy.prepare(left.cluster, Version(["two"], {}), keep_log=False)

@@ -140,7 +140,17 @@ def _to_check(newest: Stopped, takers: Sequence[Stopped], ignored: Sequence[str]
     if drops_log or are_worth_comparing(alike):
         newest, parted = most_alike(alike, ignored)
         alike = [one for one in alike if one not in parted]
-    return min(filter(Stopped.can_be_checked, dict.fromkeys((newest, *alike))), key=Stopped.log_start, default=newest)
+    fit = (one for one in dict.fromkeys((newest, *alike)) if _can_be_checked(one, drops_log=drops_log))
+    return min(fit, key=Stopped.log_start, default=newest)
+
+
+def _can_be_checked(replica: Stopped, *, drops_log: bool) -> bool:
+    try:
+        return replica.can_be_checked()
+    except StorageBroken:
+        if drops_log:
+            raise  # it may have the only log that is long enough, and there is no later check
+        return False  # its sidecar names the damage
 
 
 def _has_passed_drill(replica: Stopped, version: str) -> bool:

@@ -5,7 +5,7 @@ for all copies: one that started elsewhere would part from the others. The steps
 
     when                                             then
     the data of a replica is gone                    any other version is refused
-    the log of a replica can't be read               a deploy is refused
+    a replica's log or answers can't be read         a deploy is refused
     a `contract` copy last ran an earlier version    it gets the present code, and is rebuilt if that differs
     most replicas contradict the log of one          it will not start, nor get a snapshot; a deploy is refused
     --trust log                                      the snapshots are put aside, as far as all logs reach back
@@ -46,6 +46,7 @@ from outlive.ops.version import (
 )
 from outlive.paths import exists
 from outlive.replica.difference import Difference
+from outlive.replica.kept_ledger import KeptLedger
 
 BY_LOG = "snapshots that the log can stand in for are moved to snapshots.unused, and the log is executed instead"
 NOT_BY_LOG = (
@@ -65,7 +66,7 @@ UNKNOWN_VERSION = (
 )
 LOG_NOT_CHECKED = "this version could not be checked against the log: %s - see that it stores old writes as before"
 ONLY_ANSWERS = (
-    "no snapshot is in use, so this version is not tried first: if it answers an old write otherwise, writes or all"
+    "there is no snapshot, so this version is not tried first: if it answers an old write otherwise, writes or all"
     " requests are refused, and `outlive status` says the way back - what it stores is not compared, so see to that"
 )
 GONE_HINT = (
@@ -182,11 +183,20 @@ class Resumption:
 
     def _spare_outvoted(self, cluster: ClusterInfo, *, is_deploy: bool) -> None:
         replicas = self._directory.stopped(cluster)
-        mark_outvoted(replicas, self._run.ignored_fields)
+        mark_outvoted([*filter(None, (self._answers_of(one, is_deploy=is_deploy) for one in replicas))], len(replicas))
         for one in (one for one in replicas if is_deploy and one.is_outvoted):
             what = f"{one.name} has another log than most replicas, and a deploy would drop it - {one.directory}"
             replace = f"run the last version, and `outlive members replace {one.name}`"
             raise IdentityRefused(what, f"save the writes that only it has (docs/membership.md); then {replace}")
+
+    def _answers_of(self, replica: Stopped, *, is_deploy: bool) -> KeptLedger | None:
+        try:
+            return replica.answers(self._run.ignored_fields)
+        except OSError as error:
+            if not is_deploy:
+                return None  # its sidecar says so, and must not keep the others from starting
+            what = f"the service has changed, and the answers of {replica.name} can't be read: {error}"
+            raise StorageBroken(what, DAMAGED_HINT % replica.name) from error
 
     def _trust_log(self, cluster: ClusterInfo, *, is_deploy: bool) -> None:
         if is_deploy:

@@ -170,13 +170,15 @@ async def _cross_checked(
             return DrillReport("passed")  # no write is left to check it by, as after a deploy
         start = (_start_of_newcomer if is_successor else _start_for)(end, given, replica.log_start())
         log = replica.entries(start.slot if start else 0)
+        ledger = replica.answers(config.ignored_fields)
     except (StorageBroken, IdentityRefused) as error:  # the run has just read this log
         return DrillReport("failed", error.what)
+    except OSError as error:
+        return DrillReport("failed", str(error))
     except OutliveError as error:
         return DrillReport("unclear", error.what)
     if not log or log[-1].point < end.slot:
         return DrillReport("unclear", "the log here ends before it")
-    ledger = replica.answers(config.ignored_fields)
     errors = ledger.server_errors(ledger.first, min(end.index, ledger.last)) if ledger else {}
     if is_successor:
         return await check_successor(stand_in, start, end, log, errors)

@@ -166,7 +166,7 @@ class Stopped(NamedTuple):
         return KeptMisread(self.directory / misread.FILE_NAME, version, ignored)
 
     def answers(self, noise: Iterable[str]) -> KeptLedger | None:
-        """Return its record of answers, if it can start with that."""
+        """Return its record of answers, if it can start with that. Raises OSError."""
         return answers_directory.kept_answers(self.directory / answers_directory.DIRECTORY_NAME, noise)
 
     def entries(self, after: Slot) -> list[Delivered]:
@@ -211,12 +211,10 @@ class Stopped(NamedTuple):
 
     def can_be_checked(self) -> bool:
         """Say whether it has a sound log up to its newest snapshot, and the state with which that log starts."""
-        with contextlib.suppress(StorageBroken):  # its sidecar names the damage
-            with self._store() as store:
-                log, end = store.recover(), self.held()[0].manifest.facts.base
-                is_whole = not store.damaged and all(at in log.votes for at in range(log.chosen + 1, end.slot + 1))
-            return is_whole and self.log_leads_to(end) and bool(not log.base.slot or self.snapshot_at(log.base.slot))
-        return False
+        with self._store() as store:
+            log, end = store.recover(), self.held()[0].manifest.facts.base
+            is_whole = not store.damaged and all(at in log.votes for at in range(log.chosen + 1, end.slot + 1))
+        return is_whole and self.log_leads_to(end) and bool(not log.base.slot or self.snapshot_at(log.base.slot))
 
     def starts_after(self, slot: Slot) -> bool:
         """Say whether its log is known to be cut further than that."""
@@ -421,14 +419,13 @@ def _listed(names: Sequence[str]) -> str:
     return ", ".join(names[:NAMES_MAX]) + (f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else "")
 
 
-def mark_outvoted(replicas: Sequence[Stopped], noise: Sequence[str]) -> None:
-    """Keep those from starting whose log most others contradict.
+def mark_outvoted(ledgers: Sequence[KeptLedger], replicas: int) -> None:
+    """Keep those from starting whose log is contradicted by most of so many replicas.
 
     A sidecar finds that out too, but by then it may have taken the others' snapshot, or appended their log to its own.
     """
-    ledgers = [*filter(None, (replica.answers(noise) for replica in replicas))]
     for ledger in ledgers:
-        if 2 * sum(map(ledger.contradicts, ledgers)) > len(replicas):
+        if 2 * sum(map(ledger.contradicts, ledgers)) > replicas:
             outvoted(ledger.outvoted, f"most replicas have another log than this one, up to command {ledger.last}")
 
 

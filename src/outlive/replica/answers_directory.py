@@ -28,10 +28,10 @@ def refuse_without_answers(directory: Path) -> None:
 
 
 def kept_answers(directory: Path, noise: Iterable[str]) -> KeptLedger | None:
-    """Return the ledger of a stopped replica. None if it can't start with that: its sidecar says why."""
+    """Return the ledger of a stopped replica. None if it is gone or damaged: its sidecar says so. Raises OSError."""
     try:
         return KeptLedger(directory / LEDGER, AnswerDigest(noise).kind, first_life=False)
-    except StorageBroken, OSError:
+    except StorageBroken, FileNotFoundError:
         return None
 
 
