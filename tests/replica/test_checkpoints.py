@@ -24,6 +24,7 @@ from outlive.replica.checkpoints import Draft, Schedule
 from outlive.replica.drivers import Sink
 from outlive.replica.kept_ledger import KeptLedger
 from outlive.replica.retrials import Retrial
+from outlive.replica.samples import Samples
 from outlive.replica.sessions import SessionTable
 from outlive.storage.snapshot_file import Snapshot
 from outlive.types import Batch, Membership, ReplicaId, founding
@@ -242,12 +243,33 @@ async def test_a_checkpoint_that_fails_holds_nobody_up(gated: Copy, gate: Gate, 
     await gated.ready(15)
     await until(lambda: gated.checkpoints.statistics().failed == 1)
     assert gated.checkpoints.statistics().why_failed == str(why)
-    assert 0 < gated.checkpoints.failed_at <= asyncio.get_running_loop().time()
+    assert 0 < gated.checkpoints.gave_up_at <= asyncio.get_running_loop().time()
     gate.fails = None
     gated.deliver(*range(16, 31))
     await gated.has_snapshot(20)
     assert gated.checkpoints.statistics().taken >= 1
     assert not gated.checkpoints.statistics().why_failed
+
+
+async def test_a_sample_read_that_runs_out_of_time_is_named_and_may_still_hold_a_lock(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else the next write that waits for that lock is set aside without a trial."""
+
+    async def serve(request: Request, writer: asyncio.StreamWriter) -> None:
+        if not request.line.startswith("GET /report"):
+            await copy.keeper.serve(request, writer)
+
+    monkeypatch.setattr(limits, "SAMPLE_SECONDS_MAX", 0.05)
+    copy.keeper.answer, began_at = serve, asyncio.get_running_loop().time()
+    copy.checkpoints.samples = Samples(copy.keeper.address)
+    copy.checkpoints.samples.hear([b"GET /report?secret HTTP/1.1\r\nHost: app\r\n"])
+    with capture_logs() as logs:
+        copy.run()
+        copy.deliver(*range(1, 16))
+        await copy.has_snapshot(10)
+    assert copy.checkpoints.gave_up_at > began_at
+    assert [line["request"] for line in logs if "sample read" in line["event"]] == ["GET /report"]
 
 
 async def test_an_export_that_ends_the_service_is_asked_for_ever_less_and_in_no_replay(copy: Copy) -> None:

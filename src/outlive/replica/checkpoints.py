@@ -137,8 +137,7 @@ class Checkpoints:
         self.samples: Samples | None = None
         self.version = ""
         """Of the service: another one may have to migrate the state."""
-        self.failed_at = -math.inf
-        """When the last one failed, by the event loop's clock. The service may still be stuck in that export."""
+        self._failed_at = -math.inf
         self._applier = applier
         self._agreement = applier.majority.agreement
         self._store = store
@@ -160,6 +159,11 @@ class Checkpoints:
     def under_way(self) -> bool:
         """Whether one is being taken: the service may be busy with it."""
         return self._task is not None and not self._task.done()
+
+    @property
+    def gave_up_at(self) -> float:
+        """When an export last failed, or a sample read ran out of time. The service may still be stuck in either."""
+        return max(self._failed_at, self.samples.gave_up_at if self.samples else -math.inf)
 
     async def close(self) -> None:
         """Take no more, and drop what is half written."""
@@ -234,7 +238,7 @@ class Checkpoints:
                 log.info("checkpoint given up for a rebuild", index=facts.base.index, why=str(error))
                 return
             self._failed += 1
-            self.failed_at = asyncio.get_running_loop().time()
+            self._failed_at = asyncio.get_running_loop().time()
             self._why_failed = str(error)
             log.warning("checkpoint failed", index=facts.base.index, why=str(error))
             return

@@ -197,6 +197,7 @@ class Drill:
 
         One that failed here is tried again once a later one has passed elsewhere, also at the leader. While this
         sidecar lives, only a pass here clears the failure, and until then deploys are refused.
+        Otherwise the first checkpoint ever calls for one, and then each DRILL_CHECKPOINTS-th since the last drill.
         """
         last = max(self._store.proven_slot, self._tried)
         self._taken = [slot for slot in self._taken if slot > last]
@@ -228,7 +229,7 @@ class Drill:
         while True:
             if held := self._store.held:
                 start = next((snapshot for snapshot in held if snapshot.slot <= last), held[-1])  # or the oldest
-                self._store.in_drill = start.slot
+                self._store.in_drill = start.slot  # this lapses once it is proven, and a pin with time
                 source = overdue if self._is_worth_waiting(overdue, last) else None
                 if borrowed := self._transfer.borrow(start.slot, source):
                     return start, borrowed.snapshot, borrowed.peer

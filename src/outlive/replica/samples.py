@@ -9,11 +9,14 @@ or a copy without clients would have none. A `contract` service gets no sample r
 
 import contextlib
 import http.client
+import math
 import re
 import socket
 import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
+
+import structlog
 
 from outlive import limits
 from outlive.addresses import split_address
@@ -22,10 +25,12 @@ from outlive.replica.answers import TRY_LATER
 from outlive.replica.difference import Difference, with_sorted_keys
 from outlive.replica.drivers import FinalResponse
 from outlive.replica.fatal_reads import FatalReads
-from outlive.replica.letters import MISSING_STATE
+from outlive.replica.letters import MISSING_STATE, request_line
 from outlive.storage.manifest import HASH_BYTES, Sample, chunk_hash
 from outlive.storage.snapshot_file import Snapshot
 from outlive.types import Call, Index
+
+log = structlog.get_logger(room="replica")
 
 ANSWER, KEY_ORDER, NO_ANSWER = "its answer", "the order of its keys", "which gets no answer"
 _TURNED_AWAY = (302, 303, 307, 401, 403, 429)
@@ -55,6 +60,8 @@ class Samples:
         self, address: str, ignored: Sequence[str] = (), is_read: Callable[[bytes], bool] = lambda head: True
     ) -> None:
         self.fatal = FatalReads()
+        self.gave_up_at = -math.inf
+        """When a read last ran out of time. Its handler may still be at work, and hold a lock."""
         self._address = split_address(address)
         self._ignored = ignored
         self._is_read = is_read
@@ -169,6 +176,10 @@ class Samples:
                             raise TimeoutError
                     if response.length and len(body) < limits.RESPONSE_BODY_BYTES_MAX:
                         raise http.client.IncompleteRead(b"")  # which `read1` does not; the service may be killed
+        except TimeoutError:
+            self.gave_up_at = time.monotonic()
+            log.warning("a sample read got no answer in time", request=request_line(request), seconds=seconds)
+            return 0, b""
         except OSError, http.client.HTTPException:
             return 0, b""
         return response.status, _digest(bytes(body), response.headers.get_content_type())

@@ -151,7 +151,7 @@ class StandIn:
     """Throwaway copies of a service, one after another, each in a new directory below `home`.
 
     Args: `service` is not started yet; it and `driver` have places of their own. `options` are the living copy's, with
-    another address. The places in `ignored` are not compared, nor in answers what matches `homes`.
+    another address. The places in `ignored` are not compared, nor what matches `homes` in an answer to a write.
     """
 
     def __init__(

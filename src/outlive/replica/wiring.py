@@ -283,9 +283,9 @@ class Copy:
             log.warning("can't be kept", file=str(self._single_use), why=error.strerror)
 
     def _had_other_work_since(self, time: float) -> bool:
-        """Say whether a passed call, a stream or an export may have kept the service busy."""
-        has_failed_export = self.checkpoints is not None and self.checkpoints.failed_at > time
-        return self.passes.was_busy_since(time) or self.tunnels.was_busy_since(time) or has_failed_export
+        """Say whether a passed call, a stream, an export or a sample read may have kept the service busy."""
+        has_left_work = self.checkpoints is not None and self.checkpoints.gave_up_at > time
+        return self.passes.was_busy_since(time) or self.tunnels.was_busy_since(time) or has_left_work
 
     def _sign_is_due(self) -> bool:
         """Say whether only the heartbeat would show a hang. Some services serve one connection after the other.
