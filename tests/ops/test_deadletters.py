@@ -10,10 +10,12 @@ from typing import Any
 import msgspec
 import pytest
 from structlog.testing import capture_logs
+from tests.ops.test_view import READY
 from tests.ordering.cluster import Cluster, Host, until
 from tests.replica.parts import WORLD, Process, Request, TinyService, batch_of, command, hang
 
 from outlive import limits
+from outlive.ops import view
 from outlive.ops.deadletters import DeadLetters
 from outlive.protocols.fields import HttpLimits
 from outlive.protocols.requests import Request as Parsed
@@ -32,14 +34,14 @@ ME = ReplicaId(1)
 POISON = Call(b"POST", b"POST /poison?token=secret HTTP/1.1\r\nHost: app\r\nContent-Length: 8\r\n", b"password")
 HARMLESS = Call(b"POST", b"POST /orders HTTP/1.1\r\nHost: app\r\nContent-Length: 3\r\n", b"tea")
 
-NOTHING = {
+NOTHING: dict[str, Any] = {
     "dead_letters": 0,
     "undecided": 0,
     "long_open": 0,
     "ends_later": False,
     "had_failed": False,
     "writes_refused": None,
-    "blocking_letter": 0,
+    "blocking_letters": [],
     "copies_differ": False,
     "snapshots_suspected": False,
     "omission_suspected": False,
@@ -199,6 +201,16 @@ async def test_a_retry_that_is_set_aside_after_its_answer_here_takes_the_place_o
     assert [row["index"] for row in await desk.rows()] == [applied + 1]
 
 
+async def test_a_retry_that_is_set_aside_says_so_if_its_old_letter_stays(
+    desk: Desk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first = (await desk.submit(POISON)).index
+    await until(lambda: desk.copy.recovery.ready)
+    monkeypatch.setattr(limits, "CHANGE_SECONDS_MAX", -1)
+    _, refusal = await desk.ask(f"POST /deadletters/{first}/retry")
+    assert f"letter {first} may still be there: drop it" in refusal["hint"]
+
+
 async def test_a_letter_that_is_not_needed_is_dropped(desk: Desk) -> None:
     index = (await desk.submit(POISON)).index
     await until(lambda: desk.copy.recovery.ready)
@@ -239,7 +251,7 @@ async def test_writes_go_on_once_the_letter_is_dropped_that_stands_for_a_differe
         await until(lambda: ("writes are refused", executed) in [(one["event"], one.get("index")) for one in logs])
     await until(lambda: desk.letters.summary()["dead_letters"])
     why = "A copy of the service does not give the agreed answer to POST /orders: the body"
-    halted = {"dead_letters": 1, "writes_refused": why, "blocking_letter": executed, "copies_differ": True}
+    halted = {"dead_letters": 1, "writes_refused": why, "blocking_letters": [executed], "copies_differ": True}
     assert desk.letters.summary() == NOTHING | halted
     assert (await desk.submit(HARMLESS)).outcome.status == 503
     assert (await desk.ask(f"POST /deadletters/{executed}/retry"))[1]["code"] == "executed", "once is enough"
@@ -270,6 +282,17 @@ async def test_a_copy_that_has_not_come_there_tells_why_writes_are_refused(
     monkeypatch.setattr(desk.copy.applier, "waiting", lambda index: word)
     why = f"The copies of the service differ after one of the requests up to index {executed}: the body"
     assert desk.letters.summary()["writes_refused"] == why
+
+
+async def test_every_letter_that_blocks_writes_is_named(desk: Desk) -> None:
+    """An operator who dropped the one that was named would think that the mend has failed."""
+    first, second = (await desk.submit(HARMLESS)).index, (await desk.submit(HARMLESS)).index
+    for index in (first, second):
+        desk.copy.majority.rulings.tell(Unrepeatable(ME, index, HARMLESS.head, "the body"))
+    await until(lambda: desk.letters.summary()["blocking_letters"] == [first, second])
+    assert f"`outlive deadletter drop {first} {second}` lets" in view.troubles([READY | desk.letters.summary()])[-1]
+    _, answer = await desk.ask(f"POST /deadletters/{first}/drop")
+    assert answer["done"] == f"dropped, but writes are still refused because of letter {second}"
 
 
 async def test_a_lost_word_is_repeated(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -110,7 +110,7 @@ def test_what_an_operator_has_to_see_to() -> None:
     assert view.troubles([starting, starting | {"name": "r2"}])[-1].startswith("no copy serves: ")
     assert len(view.troubles([starting, kept | {"name": "r2"}])) == 1
     way_out = "once the cause is mended, `outlive deadletter drop 5` lets writes go on, or says what that would lose"
-    halted = READY | {"writes_refused": "The copies differ: body", "dead_letters": 2, "blocking_letter": 5}
+    halted = READY | {"writes_refused": "The copies differ: body", "dead_letters": 2, "blocking_letters": [5]}
     assert view.troubles([halted, halted | {"name": "r2", "undecided": 7}, DOWN]) == [
         "writes are refused: The copies differ: body",
         f"r2 can't go on: command 7 is undecided, and requests may wait for it - {view.UNDECIDED_HINT}",

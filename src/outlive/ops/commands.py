@@ -338,7 +338,7 @@ def _warn_before_deploy(directory: RunDirectory, rows: list[view.Row]) -> None:
     replicas = directory.stopped(cluster) if last and cluster else []
     newest = {one.name: max((snapshot.index for snapshot in one.held()), default=0) for one in replicas}
     last = max([last, *newest.values()])  # clients may have written since the status was asked for
-    if any(row.get("blocking_letter") for row in rows):
+    if any(row.get("blocking_letters") for row in rows):
         print(f"warning: {HALTED_AT_STOP}", file=sys.stderr)
     elif behind := [name for name, index in newest.items() if index < last]:
         print(f"warning: {NO_LAST_SNAPSHOT % ', '.join(behind)}", file=sys.stderr)

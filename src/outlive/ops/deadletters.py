@@ -45,6 +45,7 @@ from outlive.replica.halts import Ruling
 from outlive.replica.letters import LACKS_STATE_HINT, OMISSION_HINT, Letter, is_halt, letter
 from outlive.replica.notes import Note, Resume, SetAside
 from outlive.replica.wiring import Copy
+from outlive.tasks import WatchedTasks
 from outlive.types import Call, Index, Outcome, Reply
 
 log = structlog.get_logger(room="ops")
@@ -66,20 +67,20 @@ class DeadLetters:
         self._suspects = copy.applier.majority.suspects
         self._local = local
         self._loop = asyncio.get_running_loop()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks = WatchedTasks()
 
     def summary(self) -> dict[str, Any]:
         """Return what /status tells."""
         letters = self._letters()
-        halt = next((each for each in letters if each.halts), None)
+        halts = [each for each in letters if each.halts]
         return {
             "dead_letters": len(letters),
             "long_open": self._long_open,
             "undecided": self._awaits_operator,
             "ends_later": self._rulings.fatal is not None,
             "had_failed": self._applier.majority.agreement.has_server_error(self._awaits_operator),
-            "writes_refused": None if halt is None else halt.why,
-            "blocking_letter": 0 if halt is None else halt.index,
+            "writes_refused": halts[0].why if halts else None,
+            "blocking_letters": [each.index for each in halts],
             "copies_differ": self._rulings.halts.copies_differ,
             "snapshots_suspected": self._rulings.halts.snapshots_suspected,
             "omission_suspected": self._rulings.halts.omission_suspected,
@@ -137,9 +138,7 @@ class DeadLetters:
         async def answer() -> None:
             respond(await doing, b"", False)
 
-        task = self._loop.create_task(answer())
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        self._tasks.start(answer())
 
     # --- what there is -----------------------------------------------------------------------------------------------
 
@@ -225,6 +224,7 @@ class DeadLetters:
         dropped = await self._order(Resume(kept.index, force=False), self._still_kept(kept))
         if set_aside:
             told, hint = json.loads(reply.outcome.body), f"it is letter {reply.index} now; mend the service first"
+            hint += "" if dropped else f"; letter {kept.index} may still be there: drop it"
             return problem(reply.outcome.status, told["code"], told["title"], hint)
         status, head, body = reply.outcome.status, reply.outcome.head.decode("latin-1"), reply.outcome.body
         log.info("dead letter retried", letter=kept.index, index=reply.index, status=status)
@@ -290,8 +290,12 @@ class DeadLetters:
         done = await self._order(note, lambda: still_kept() and not self._rulings.ignores(note))
         if self._rulings.ignores(note):
             return _WOULD_LOSE if note.for_good else _CHANGED
-        how = _REBUILT if self._halt_is_over(kept) else "dropped"
-        return _json({"index": kept.index, "done": how}) if done else _UNKNOWN
+        return _json({"index": kept.index, "done": self._after_drop(kept)}) if done else _UNKNOWN
+
+    def _after_drop(self, kept: Letter) -> str:
+        if (halting := self._rulings.halting) is not None and halting.blamed != kept.index:
+            return f"dropped, but writes are still refused because of letter {halting.blamed}"
+        return _REBUILT if self._halt_is_over(kept) else "dropped"
 
     def _halt_is_over(self, kept: Letter) -> bool:
         return kept.halts and self._rulings.halts.is_over(kept.index)

@@ -49,7 +49,7 @@ FAILURES_NAMED = 3
 """After so many in a row, the status names a sidecar."""
 SOON_OUTDATED = {
     *("progress", "why_rebuilt", "undecided", "long_open"),
-    *("writes_refused", "answers_all_reads", "dead_letters", "blocking_letter"),
+    *("writes_refused", "answers_all_reads", "dead_letters", "blocking_letters"),
 }
 """What a paused replica last said of these is dropped. Its work stands still, and the others go on without it."""
 NOT_TAKEN = "the replicas go on with the files they have; see `outlive exec`, or add --fresh to begin with yours"

@@ -272,8 +272,8 @@ def troubles(rows: Sequence[Row]) -> list[str]:
     if {(row["state"], bool(row.get("log_kept_why"))) for row in rows} == {("starting", True)}:
         lines.append(NOBODY_RESTORED)
     count = max((row.get("dead_letters") or 0 for row in rows), default=0)
-    blocking = next(filter(None, (row.get("blocking_letter") for row in rows)), "INDEX")
-    way_out = _drop_hint(rows) % blocking if refused else ""
+    blocking = dict.fromkeys(str(index) for row in rows for index in row.get("blocking_letters") or ())
+    way_out = _drop_hint(rows) % (" ".join(blocking) or "INDEX") if refused else ""
     return [*lines, f"dead letters: {count}, see `outlive deadletter list`{way_out}"] if count else lines
 
 
