@@ -1,12 +1,13 @@
-"""Measures this checkout against another commit, and against itself with `--answers first`.
+"""Measures this checkout against another commit, and against itself with `--answers first` and with no comparison.
 
     python -m bench.versions COMMIT [--seconds 2] [--rounds 5]
 
-All three clusters run all the time, and take turns at each load. The machine's speed drifts within a minute, so two
+All four clusters run all the time, and take turns at each load. The machine's speed drifts within a minute, so two
 whole runs of `bench.run` can't be compared. A single client goes to the leader.
 """
 
 import argparse
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -26,6 +27,8 @@ from outlive.errors import Broken, Misuse, OutliveError
 
 LOADS: tuple[tuple[Kind, int], ...] = (("write", 1), ("write", 64), ("read", 1), ("read", 64))
 PIPELINE = ("--pipeline", "64")
+MISSING_NAME = "import socket\nsocket.TCP_NOTSENT_LOWAT = 25\n"
+"""Old commits take it from `socket`, and conda's Python lacks it there."""
 
 
 class Sample(NamedTuple):
@@ -54,13 +57,27 @@ def source_of(commit: str, directory: Path) -> Path:
     if packed.returncode:
         raise Misuse(f"git knows no commit {commit}", "name one that `git log` shows")
     subprocess.run(["tar", "-C", directory, "-x"], input=packed.stdout, check=True)
+    append(directory / "src/outlive/__init__.py", MISSING_NAME)
     return directory / "src"
 
 
+def without_comparison(directory: Path) -> Path:
+    """Copy the package, and have its sidecars load `bench.uncompared`."""
+    package = shutil.copytree(ROOT / "src/outlive", directory / "uncompared/outlive")
+    shutil.copy(ROOT / "bench/uncompared.py", package)
+    append(package / "replica/wiring.py", "import outlive.uncompared\n")
+    return package.parent
+
+
+def append(module: Path, code: str) -> None:
+    module.write_text(module.read_text() + code)
+
+
 @contextmanager
-def three_clusters(commit: str, directory: Path) -> Iterator[dict[str, Outlive]]:
+def clusters(commit: str, directory: Path) -> Iterator[dict[str, Outlive]]:
     sides = {
         commit: (source_of(commit, directory), PIPELINE),
+        "uncompared": (without_comparison(directory), PIPELINE),
         "first": (ROOT / "src", (*PIPELINE, "--answers", "first")),
         "majority": (ROOT / "src", PIPELINE),
     }
@@ -94,7 +111,7 @@ def rows(kind: Kind, clients: int, samples: Mapping[str, Sequence[Sample]]) -> I
 
 def measure_all(commit: str, seconds: int, rounds: int) -> list[Row]:
     samples: dict[tuple[Kind, int], dict[str, list[Sample]]] = {load: defaultdict(list) for load in LOADS}
-    with tempfile.TemporaryDirectory(prefix="outlive-bench-") as home, three_clusters(commit, Path(home)) as sides:
+    with tempfile.TemporaryDirectory(prefix="outlive-bench-") as home, clusters(commit, Path(home)) as sides:
         for outlive in sides.values():
             measure(outlive, "write", 64, 1)  # to warm up
         for number in range(rounds):
