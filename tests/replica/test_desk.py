@@ -194,6 +194,22 @@ async def test_a_command_that_waits_for_its_turn_is_not_proposed_again(copy: Cop
     assert len(service.got) == 1
 
 
+async def test_a_command_is_not_proposed_again_while_earlier_ones_keep_coming(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On a narrow link, each second copy would make more commands late."""
+    monkeypatch.setattr(limits, "REPROPOSE_SECONDS", 0.5)
+    copy.ordering.chooses = False
+    for _ in range(9):
+        copy.submit()
+        copy.desk._flush()
+    for batch in copy.ordering.proposed[:8]:
+        await passed(limits.REPROPOSE_SECONDS / 5)
+        copy.ordering.deliver(batch)
+    assert len(copy.ordering.proposed) == 9
+    await until(lambda: len(copy.ordering.proposed) == 10)  # the last one is lost
+
+
 async def test_an_unready_copy_refuses_all_but_passed_calls(copy: Copy) -> None:
     copy.ready = False
     assert (await answer(copy.submit())).outcome == NOT_READY

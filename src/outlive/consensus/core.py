@@ -123,6 +123,8 @@ class Send(NamedTuple):
     to: tuple[ReplicaId, ...]
     message: Any
     after: int = 0
+    again: bool = False
+    """It repeats values. The driver drops it while the first copy may still be waiting for a slow network."""
 
 
 class SendChosen(NamedTuple):

@@ -39,10 +39,10 @@ class Outbox:
         """Start a new step."""
         self.effects = []
 
-    def send(self, to: tuple[ReplicaId, ...], message: Any) -> None:
-        """Send what vouches for nothing."""
+    def send(self, to: tuple[ReplicaId, ...], message: Any, *, again: bool = False) -> None:
+        """Send what vouches for nothing; `again` is as in `Send`."""
         if to:
-            self.effects.append(Send(to, message))
+            self.effects.append(Send(to, message, again=again))
 
     def vouch(self, to: tuple[ReplicaId, ...], message: Any, after: int | None = None) -> None:
         """Send, to ourselves too where named, once the state it speaks for is durable."""

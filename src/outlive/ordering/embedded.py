@@ -13,6 +13,7 @@ nothing more is taken from peers either. A disk that has become slow keeps no le
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from itertools import filterfalse
 from typing import Any
 
 import structlog
@@ -341,9 +342,12 @@ class EmbeddedOrdering:
             self._transmit(effect)
 
     def _transmit(self, effect: Send) -> None:
-        self._transport.send(effect.to, self._codec.encode(effect.message))
+        to = tuple(filterfalse(self._transport.is_backlogged, effect.to)) if effect.again else effect.to
+        self._transport.send(to, self._codec.encode(effect.message))
 
     def _send_chosen(self, effect: SendChosen) -> None:
+        if self._transport.is_backlogged(effect.to):
+            return  # most likely with our last answer; the peer asks again
         last = min(effect.last, effect.first + limits.LEARN_SLOTS_MAX - 1)
         votes = self._store.read(effect.first, last, limits.LEARN_BYTES)
         if votes:

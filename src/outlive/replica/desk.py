@@ -256,6 +256,8 @@ class AnswerDesk:
         """The last that was seen by the sweep."""
         self._served_at = self._loop.time()
         """When this copy was last good for anything."""
+        self._last_arrival = (0.0, 0.0)
+        """When the command of ours that was applied last had been offered, and when it came."""
         self._closed = False
         self._submitted = self._proposed = self._replayed = 0
         applier.on_applied = self._on_applied
@@ -484,6 +486,7 @@ class AnswerDesk:
             waiter.executed_index = index if first and first.index == applied.index else 0
             self._outbox.pop(command.request_id, None)
             self._unagreed.append(waiter)
+            self._last_arrival = waiter.offered_at, self._loop.time()
         if self._unagreed:  # if peers were first, this one may leave now; the note that ends a retrial releases others
             self._release()
         self._reads.release()
@@ -562,7 +565,10 @@ class AnswerDesk:
         waiter.done(Reply(refusal, 0, request_id))
 
     def _may_be_lost(self, waiter: Waiter, now: float) -> bool:
-        return waiter.leadership != self._leadership or now - waiter.offered_at > limits.REPROPOSE_SECONDS
+        """While earlier ones keep coming, it only waits its turn. A second copy would slow a narrow link further."""
+        offered_at, came_at = self._last_arrival
+        since = max(came_at, waiter.offered_at) if offered_at <= waiter.offered_at else waiter.offered_at
+        return waiter.leadership != self._leadership or now - since > limits.REPROPOSE_SECONDS
 
     def _propose_again(self, request_id: bytes, waiter: Waiter) -> None:
         """Offer a command again, but only once everything chosen since was applied: it may just be waiting its turn."""

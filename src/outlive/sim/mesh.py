@@ -91,6 +91,10 @@ class Mesh:
             peer for peer in peers if peer != self._me and peer in self._machines and self._machines[peer].up
         )
 
+    def is_backlogged(self, peer: ReplicaId) -> bool:
+        """Say no: all has left. To the cores, a repeat that is held back is one more lost message."""
+        return False
+
     def statistics(self) -> TransportStatistics:
         """Refuse: only operators look at them, and `Network` counts for all."""
         raise AssertionError("nobody in a simulated world asks for statistics")

@@ -105,6 +105,10 @@ class Transport(Protocol):
         """Return the peers that a payload sent now has a way to."""
         ...
 
+    def is_backlogged(self, peer: ReplicaId) -> bool:
+        """Say whether much is still waiting to leave for a peer. To repeat any of it would only lengthen the wait."""
+        ...
+
     def statistics(self) -> TransportStatistics:
         """Return a snapshot."""
         ...

@@ -26,7 +26,9 @@ from outlive.limits import (
     PEER_BUFFER_BYTES_MAX,
     RECONNECT_SECONDS_MAX,
     RECONNECT_SECONDS_MIN,
+    SNAPSHOT_CHUNK_BYTES,
     STATE_BUFFER_BYTES_MAX,
+    STATE_YIELD_BYTES,
 )
 from outlive.transport.connection import Connection, Gate
 from outlive.transport.greeter import Dismissed
@@ -169,6 +171,11 @@ class Link:
         """Return what the kernel has not taken yet."""
         written = self.connection.unsent_bytes() if self.connection else 0
         return self._queued_bytes + self._state_bytes + written
+
+    @property
+    def is_backlogged(self) -> bool:
+        """Whether more is unsent than STATE accounts for, or a long transfer would keep every repeat from leaving."""
+        return self.buffered_bytes() - self._state_bytes > STATE_YIELD_BYTES + 2 * SNAPSHOT_CHUNK_BYTES
 
     def greeted(self, address: str) -> None:
         """Take note that the peer runs, and where it says that it listens: host:port, or nothing."""

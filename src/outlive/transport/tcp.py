@@ -142,6 +142,10 @@ class TcpMesh:
         """Return the peers whose dialled connection is greeted both ways."""
         return frozenset(replica for replica, link in self._links.items() if link.connection)
 
+    def is_backlogged(self, peer: ReplicaId) -> bool:
+        """Say whether much is still waiting to leave for a peer."""
+        return peer in self._links and self._links[peer].is_backlogged
+
     def statistics(self) -> TransportStatistics:
         """Return a snapshot."""
         return TransportStatistics(

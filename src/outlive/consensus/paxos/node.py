@@ -295,7 +295,7 @@ class PaxosCore(Member):
         vote = self._acceptor.votes[slot]
         voted = self._learner.voters(slot, vote.ballot)
         silent = tuple(peer for peer in self._peers if peer not in voted)
-        self._out.send(silent, m.Accept(vote.ballot, slot, vote.batch, self._chosen))
+        self._out.send(silent, m.Accept(vote.ballot, slot, vote.batch, self._chosen), again=True)
         self._proposer.sent(slot)
 
     def _send_heartbeat(self) -> None:

@@ -196,13 +196,13 @@ class RaftCore(Member):
         self._out.vouch((self._me,), m.Appended(self._term, slot, self._chosen))
         return slot
 
-    def _replicate(self, peers: Iterable[ReplicaId]) -> None:
+    def _replicate(self, peers: Iterable[ReplicaId], *, again: bool = False) -> None:
         """Send peers what they were not sent yet; those that are equally far share a message."""
         for prev, group in self._replication.by_sent(peers, self._chosen).items():
             entries = self._log.after(prev)
             prev_term = self._log.term(prev)
             assert prev_term is not None
-            self._out.send(tuple(group), m.Append(self._term, prev, prev_term, entries, self._chosen))
+            self._out.send(tuple(group), m.Append(self._term, prev, prev_term, entries, self._chosen), again=again)
             self._replication.sent(group, prev + len(entries))
 
     def _follow(self, leader: ReplicaId, term: int) -> bool:
@@ -325,7 +325,7 @@ class RaftCore(Member):
             # What a member knows to be chosen it has, though it may never have acknowledged it to us.
             known = min(self._catch_up.reached.get(peer, 0), self._log.last)
             self._replication.rewind(peer, known)
-        self._replicate(peers)
+        self._replicate(peers, again=True)
 
     def _send_heartbeat(self) -> None:
         self._leader_state.heartbeat_sent()
