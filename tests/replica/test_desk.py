@@ -27,7 +27,7 @@ from outlive.replica.peers import CODEC, Answers
 from outlive.replica.sessions import KEY_REUSED, SessionTable
 from outlive.replica.tunnels import Upgrade
 from outlive.types import Ballot, Batch, Outcome, ReadMode, ReplicaId, Reply
-from outlive.wire import decode_batch
+from outlive.wire import decode_batch, encode_batch
 
 OTHER = b"o" * 16
 
@@ -208,6 +208,22 @@ async def test_a_command_is_not_proposed_again_while_earlier_ones_keep_coming(
         copy.ordering.deliver(batch)
     assert len(copy.ordering.proposed) == 9
     await until(lambda: len(copy.ordering.proposed) == 10)  # the last one is lost
+
+
+async def test_a_command_that_was_proposed_twice_still_counts_as_earlier(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Or all that were taken between its two offers would seem overtaken."""
+    copy.ordering.chooses = False
+    replies = copy.submit(b"first")
+    copy.submit(b"second")
+    first, second = copy.desk._waiters.values()
+    await until(lambda: len(copy.proposed()) > 2)
+    monkeypatch.setattr(limits, "REPROPOSE_SECONDS", 60)
+    first.born_at = second.born_at = second.offered_at = first.offered_at - 60
+    copy.ordering.deliver(encode_batch([first.command]))
+    await answer(replies)
+    assert not copy.desk._may_be_lost(second, asyncio.get_running_loop().time())
 
 
 async def test_an_unready_copy_refuses_all_but_passed_calls(copy: Copy) -> None:

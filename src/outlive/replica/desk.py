@@ -2,10 +2,12 @@
 majority of the copies answered alike (with `answers = "first"`, without that wait).
 
 A call that changes state becomes a `Command` and waits, by request id, until its answer here is agreed,
-whichever replica proposed it and however often. It is proposed again under the same id when the order has moved on
-without it, and when another leadership begins: the session table makes that harmless. What a client hears when its
-deadline comes (promise P6 in README.md): 503 `not_proposed` if the command never left this replica, else 504
-`outcome_unknown` with the request id. It hears so sooner where another replica can do better: see `_sweep`.
+whichever replica proposed it and however often. It is proposed again under the same id when another leadership
+begins, and when neither it nor an earlier one has come for a second. The session table makes that harmless.
+
+What a client hears when its deadline comes (promise P6 in README.md): 503 `not_proposed` if the command never left
+this replica, else 504 `outcome_unknown` with the request id. It hears so sooner where another replica can do better:
+see `_sweep`.
 """
 
 import asyncio
@@ -164,7 +166,9 @@ class Waiter:
         self.deadline = deadline
         self.done = done
         self.size = len(self.command)
-        self.born_at = self.offered_at = now
+        self.born_at = now
+        self.offered_at = now
+        """When it was last proposed."""
         self.taken = False
         """The ordering has had it at least once: from then on its outcome is unknown until it is delivered."""
         self.leadership: Ballot | None = None
@@ -191,6 +195,13 @@ class Waiter:
         command = applied.command
         too_old = command.seed != self.seed and applied.outcome is WINDOW_EXPIRED
         return command.fingerprint == self.fingerprint and not too_old
+
+
+class _Arrival(NamedTuple):
+    """When a command of ours was taken from its client, and when it was applied."""
+
+    born_at: float
+    applied_at: float
 
 
 class DeskStatistics(NamedTuple):
@@ -256,8 +267,7 @@ class AnswerDesk:
         """The last that was seen by the sweep."""
         self._served_at = self._loop.time()
         """When this copy was last good for anything."""
-        self._last_arrival = (0.0, 0.0)
-        """When the command of ours that was applied last had been offered, and when it came."""
+        self._last_arrival = _Arrival(0.0, 0.0)
         self._closed = False
         self._submitted = self._proposed = self._replayed = 0
         applier.on_applied = self._on_applied
@@ -486,7 +496,7 @@ class AnswerDesk:
             waiter.executed_index = index if first and first.index == applied.index else 0
             self._outbox.pop(command.request_id, None)
             self._unagreed.append(waiter)
-            self._last_arrival = waiter.offered_at, self._loop.time()
+            self._last_arrival = _Arrival(waiter.born_at, self._loop.time())
         if self._unagreed:  # if peers were first, this one may leave now; the note that ends a retrial releases others
             self._release()
         self._reads.release()
@@ -566,8 +576,8 @@ class AnswerDesk:
 
     def _may_be_lost(self, waiter: Waiter, now: float) -> bool:
         """While earlier ones keep coming, it only waits its turn. A second copy would slow a narrow link further."""
-        offered_at, came_at = self._last_arrival
-        since = max(came_at, waiter.offered_at) if offered_at <= waiter.offered_at else waiter.offered_at
+        last = self._last_arrival
+        since = max(last.applied_at, waiter.offered_at) if last.born_at <= waiter.born_at else waiter.offered_at
         return waiter.leadership != self._leadership or now - since > limits.REPROPOSE_SECONDS
 
     def _propose_again(self, request_id: bytes, waiter: Waiter) -> None:
