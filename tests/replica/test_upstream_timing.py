@@ -8,7 +8,7 @@ import time
 import pytest
 from tests.replica import test_reads
 from tests.replica.alone import Copy
-from tests.replica.parts import Held, Request, TinyService, hang, http, raw, until
+from tests.replica.parts import Held, Request, TinyService, hang, hang_up, http, raw, until
 from tests.replica.test_upstream import GET, POST, Connect, ask
 
 from outlive import limits
@@ -191,3 +191,15 @@ async def test_a_close_after_a_stall_is_not_taken_for_a_close_at_once(
     answer = await ask(one)
     assert isinstance(answer, CallFailed)
     assert answer.may_still_run
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+async def test_a_call_that_the_servers_timeout_cuts_off_may_have_left_work(
+    service: TinyService, connect: Connect, monkeypatch: pytest.MonkeyPatch, is_late: bool
+) -> None:
+    """Its handler may hold a lock, so a write that hangs later needs a trial. One that has raised holds none."""
+    monkeypatch.setattr(calls, "SERVER_TIMEOUT_SECONDS_MIN", 0 if is_late else 60)
+    service.answer = hang_up
+    one = connect(service.address)
+    assert isinstance(await ask(one), CallFailed)
+    assert (one.gave_up_at > 0) == is_late

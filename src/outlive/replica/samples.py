@@ -22,6 +22,7 @@ from outlive import limits
 from outlive.addresses import split_address
 from outlive.protocols.canonical import read_bytes
 from outlive.replica.answers import TRY_LATER
+from outlive.replica.calls import SERVER_TIMEOUT_SECONDS_MIN
 from outlive.replica.difference import Difference, with_sorted_keys
 from outlive.replica.drivers import FinalResponse
 from outlive.replica.fatal_reads import FatalReads
@@ -61,7 +62,7 @@ class Samples:
     ) -> None:
         self.fatal = FatalReads()
         self.gave_up_at = -math.inf
-        """When a read last ran out of time. Its handler may still be at work, and hold a lock."""
+        """When a read last ran out of time, ours or the server's. Its handler may still be at work, and hold a lock."""
         self._address = split_address(address)
         self._ignored = ignored
         self._is_read = is_read
@@ -164,7 +165,7 @@ class Samples:
     def _ask(self, request: bytes, seconds: float) -> tuple[int, bytes]:
         """Return the status and a digest of body and type; status 0 if there is no answer in time."""
         self.fatal.sending(_line(request))
-        until, body = time.monotonic() + seconds, bytearray()
+        began_at, body = time.monotonic(), bytearray()
         try:
             with socket.create_connection(self._address, seconds) as connection:
                 connection.sendall(_LEFT_OUT.sub(b"", request))
@@ -172,15 +173,14 @@ class Samples:
                     response.begin()
                     while piece := response.read1(limits.RESPONSE_BODY_BYTES_MAX - len(body)):
                         body += piece
-                        if time.monotonic() > until:
+                        if time.monotonic() > began_at + seconds:
                             raise TimeoutError
                     if response.length and len(body) < limits.RESPONSE_BODY_BYTES_MAX:
                         raise http.client.IncompleteRead(b"")  # which `read1` does not; the service may be killed
-        except TimeoutError:
-            self.gave_up_at = time.monotonic()
-            log.warning("a sample read got no answer in time", request=request_line(request), seconds=seconds)
-            return 0, b""
         except OSError, http.client.HTTPException:
+            if time.monotonic() - began_at >= min(seconds, SERVER_TIMEOUT_SECONDS_MIN):
+                self.gave_up_at = time.monotonic()
+                log.warning("a sample read got no answer in time", request=request_line(request))
             return 0, b""
         return response.status, _digest(bytes(body), response.headers.get_content_type())
 

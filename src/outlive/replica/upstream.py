@@ -89,7 +89,7 @@ class Upstream:
         self.heard_at = float("-inf")
         """When the service last answered."""
         self.gave_up_at = float("-inf")
-        """When a call last got no connection, or no whole answer in time."""
+        """When a call last got no connection, or was cut off by either side. Its handler may still be at work."""
         self._slow_at = float("-inf")
         """When a call was last seen to take long."""
         self._resets = 0
@@ -276,7 +276,7 @@ class Upstream:
     def _answered(self, connection: Connection, waiting: _Waiting, answer: Answer, resets: int) -> None:
         if not isinstance(answer, CallFailed) or answer.fate is Fate.MALFORMED:
             self.heard_at = self._loop.time()
-        elif answer.fate in (Fate.SILENT, Fate.ENDLESS):
+        elif not answer.closed_at_once and resets == self._resets:
             self.gave_up_at = self._loop.time()
         if connection in self._full and (connection.room or not connection.busy):  # or a queued call loses its place
             del self._full[connection]
