@@ -80,7 +80,7 @@ def test_a_durable_cluster_keeps_its_name_and_refuses_another_shape(tmp_path: Pa
         (3, "memory", "paxos", "storage sync, not memory"),
         (3, "sync", "raft", "consensus paxos, not raft"),
     ):
-        with pytest.raises(IdentityRefused, match=f"made for {what} - "):
+        with pytest.raises(IdentityRefused, match=f"made for {what} - .*or add --fresh"):
             directory.cluster(replicas, storage, consensus)
 
 

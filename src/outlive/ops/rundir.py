@@ -161,7 +161,8 @@ class RunDirectory:
         With `fresh` an earlier one is forgotten.
         """
         known = self.known_cluster()
-        if known is None and any(matching(self.path, f"r[0-9]*/data/{MARKER_NAME}")):
+        has_data = any(matching(self.path, f"r[0-9]*/data/{MARKER_NAME}"))
+        if known is None and has_data:
             hint = "put that file back; to start empty, give another --data-dir: --fresh deletes nothing without it"
             raise IdentityRefused(f"replicas have data here, but {CLUSTER_NAME} is gone - {self.path}", hint)
         if known is None or known.storage == "memory" or fresh:
@@ -170,14 +171,15 @@ class RunDirectory:
             numbers = list(range(1, replicas + 1))
             known = ClusterInfo(f"o-{uuid.uuid4().hex[:12]}", storage, consensus, numbers, numbers)
             self.remember(known)
+        anew = "" if known.founded or has_data else "; or add --fresh, since no replica has data here yet"
         if replicas not in (len(known.founders), len(known.members)):
             count = len(known.members)
             hint = f"use --replicas {count}, and change its members with `outlive members` while it runs"
-            raise IdentityRefused(f"made for {count} replicas, not {replicas} - {self.path}", hint)
+            raise IdentityRefused(f"made for {count} replicas, not {replicas} - {self.path}", hint + anew)
         for name, old, new in (("storage", known.storage, storage), ("consensus", known.consensus, consensus)):
             if old != new:
                 hint = f"use --{name} {old}, or give another --data-dir"
-                raise IdentityRefused(f"made for {name} {old}, not {new} - {self.path}", hint)
+                raise IdentityRefused(f"made for {name} {old}, not {new} - {self.path}", hint + anew)
         return known
 
     def refuse_other_driver(self, cluster: ClusterInfo, driver: str, *, drops_log: bool = False) -> None:
