@@ -555,3 +555,10 @@ def test_ignored_values_that_are_swapped_are_no_other_order(pair: Pair, second: 
     jobs = [{"op": "x", "ms": 1}, {"op": second, "ms": 2}]
     found = pair.of(json.dumps(jobs).encode(), json.dumps(jobs[::-1]).encode(), ignored=("/*/ms",))
     assert [place.at for place in found] == expected
+
+
+def test_a_list_that_has_become_shorter_is_called_a_loss(tmp_path: Path) -> None:
+    store = SnapshotStore(tmp_path, CLUSTER)
+    given, back = made(store, 1, b'{"orders": [1], "tags": []}'), made(store, 2, b'{"orders": [], "tags": [1]}')
+    told = what_happens(gravest_differences(given, back, tmp_path, ()))
+    assert told == "loses entries of /orders; adds entries to /tags"

@@ -271,4 +271,6 @@ def what_happens(places: Sequence[Difference]) -> str:
 def _what_happens_to(place: Difference) -> str:
     if place.is_one_sided:
         return f"loses {place.where}" if place.only_in == "one" else f"adds {place.where}"
+    if place.only_in:  # a list or a table has another length
+        return f"loses entries of {place.where}" if place.only_in == "one" else f"adds entries to {place.where}"
     return f"changes {place}"
