@@ -6,6 +6,8 @@ import shutil
 import socket
 import subprocess
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -306,3 +308,22 @@ def test_no_newcomer_runs_the_release_that_a_link_was_switched_to(clusters: Clus
     current.symlink_to("2")
     assert "would run other code" in subprocess.run(add, capture_output=True, text=True, check=False).stderr
     assert len(cluster.status().replicas) == 3
+
+
+def test_no_write_on_the_shared_port_fails_while_replicas_are_removed(clusters: Clusters) -> None:
+    cluster, done = clusters.start((*ITEMS, "items")), threading.Event()
+
+    def write() -> set[int]:
+        statuses = set()
+        with Client(cluster.status().url) as client:
+            while not done.is_set():
+                statuses.add(client.ask("POST", "/", b"item").status)
+        return statuses
+
+    with ThreadPoolExecutor(12) as clients:
+        writing = [clients.submit(write) for _ in range(12)]
+        try:
+            removed = [cluster.cli("members", "remove", cluster.leader().name).returncode for _ in range(2)]
+        finally:
+            done.set()
+    assert (removed, {status for one in writing for status in one.result()}) == ([0, 0], {201})

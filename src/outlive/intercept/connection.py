@@ -103,6 +103,8 @@ class Connection(asyncio.Protocol):
         """What was in it then."""
         self._ended = False
         """The client has closed its write side."""
+        self.is_retired = False
+        """Its next answer is its last."""
         self._advancing = False
         self._reading = True
         self._tunnel: Tunnel | None = None
@@ -241,7 +243,7 @@ class Connection(asyncio.Protocol):
             self._switch(upgrade, head_bytes(outcome, extra))
             return
         request = self._request
-        close = close or not request.keep_alive or self._server.draining
+        close = close or not request.keep_alive or self._server.draining or self.is_retired
         if request.http10 and not close:
             extra += _KEEP_ALIVE
         data = response_bytes(outcome, extra, head_only=request.method == b"HEAD", close=close)

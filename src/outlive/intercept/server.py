@@ -121,8 +121,19 @@ class HttpServer:
         return address
 
     def leave(self, address: str) -> None:
-        """Stop listening on a bound address without TLS. Whoever has connected by now is still served."""
-        leave_address(self._listeners.pop(address), lambda: Connection(self, asyncio.get_running_loop()))
+        """Stop listening on a bound address without TLS.
+
+        Whoever has connected by now gets one more answer. Then it has to connect anew, and finds who listens there.
+        """
+
+        def retired() -> Connection:
+            connection = Connection(self, asyncio.get_running_loop())
+            connection.is_retired = True
+            return connection
+
+        leave_address(self._listeners.pop(address), retired)
+        for connection in self._connections:
+            connection.is_retired = True
 
     async def drain(self, seconds: float) -> None:
         """Stop listening, end tunnels, let requests under way be answered, for at most `seconds`, and close."""

@@ -80,6 +80,8 @@ class Admin:
             self._dead_letters(request, respond)
         elif request.method == b"POST" and path == b"/members":
             self._members.change(request, respond)
+        elif request.method == b"POST" and path == b"/members/leaving":
+            respond(self._members.leaving(request), b"", False)
         elif request.method not in (b"GET", b"HEAD"):
             respond(_NOT_ALLOWED, b"Allow: GET, HEAD\r\n", False)
         else:

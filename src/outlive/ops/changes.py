@@ -6,6 +6,7 @@ directory stays, for the operator to look at and to delete.
 """
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
@@ -20,6 +21,8 @@ from outlive.strict_toml import suggest
 
 ASK_AGAIN = ("ask again", NO_LEADER)
 """How the texts of refusals end that are worth another try: nobody leads while leadership is handed over."""
+MOVE_SECONDS_MAX = 1.0
+"""So long a removal waits for the leaver's clients to move. Idle ones, and those of its own port, never do."""
 
 
 class Run(Protocol):
@@ -93,6 +96,8 @@ class Changes:
         async with self._busy:
             if name not in self._run.configs:
                 raise Misuse(f"no replica {name}", suggest(name, self._run.configs))
+            if len(self._run.configs) > 1:
+                await _send_clients_away(self._run.configs[name])
             wish = {"remove": {"replica": int(name[1:])}}
             answer = await self._ask_for(wish, lambda members: name not in names(members), leaving=name)
             self._run.dismiss(name)
@@ -150,6 +155,17 @@ class Changes:
 
     def _configs(self) -> tuple[SidecarConfig, ...]:
         return tuple(self._run.configs.values())
+
+
+async def _send_clients_away(leaver: SidecarConfig) -> None:
+    """Give the clients of the shared front a moment to get their last answers there, and to move to other replicas."""
+    admin, deadline = f"http://{leaver.admin}", time.monotonic() + MOVE_SECONDS_MAX
+    with contextlib.suppress(OutliveError):  # one that is dead or hangs has to be removed all the same
+        await asyncio.to_thread(client.ask, f"{admin}/members/leaving", "POST", MOVE_SECONDS_MAX)
+        while time.monotonic() < deadline:
+            await asyncio.sleep(limits.SWEEP_SECONDS)
+            if not (await asyncio.to_thread(client.ask, f"{admin}/status", "GET", MOVE_SECONDS_MAX))["connections"]:
+                return
 
 
 def _can_tell(name: str, members: Mapping[str, Any], leaving: str) -> bool:

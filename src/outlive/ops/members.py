@@ -2,6 +2,7 @@
 
     GET  /members
     POST /members    {"add": {"replica": 4, "address": "10.0.0.4:7100"}} or {"remove": {"replica": 2}}
+    POST /members/leaving    this replica is about to be removed, so it sends its clients to the others
 
 A change goes to the leader, wherever that is. It must bear `If-Match` with the version it is meant for, so that two
 operators do not undo each other's work (RFC 9110 §13.1.1). A refusal is a 409 that says why; no answer in time is a
@@ -9,7 +10,7 @@ operators do not undo each other's work (RFC 9110 §13.1.1). A refusal is a 409 
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Annotated, Any
 
 import msgspec
@@ -63,6 +64,7 @@ class Members:
     """Answers requests for /members from what `ordering` knows. Addresses that are `given` go before the log's."""
 
     def __init__(self, ordering: Ordering, given: Mapping[str, str] | None = None) -> None:
+        self.on_leaving: Callable[[], None] = lambda: None
         self._given = given or {}
         self._ordering = ordering
 
@@ -90,6 +92,13 @@ class Members:
         """Answer a GET."""
         version = self._ordering.membership.version
         return Outcome(200, JSON + b'ETag: "%d"\r\n' % version, msgspec.json.encode(self.document()) + b"\n")
+
+    def leaving(self, request: Request) -> Outcome:
+        """Answer a POST to /members/leaving."""
+        if request.get(b"origin") is not None:
+            return _FROM_BROWSER
+        self.on_leaving()
+        return self.tell()
 
     def change(self, request: Request, respond: Respond) -> None:
         """Answer a POST, once the leader has."""

@@ -22,6 +22,7 @@ import msgspec
 import structlog
 from prometheus_client import CollectorRegistry
 
+from outlive import limits
 from outlive.config import SidecarConfig, load_sidecar, shared_queue, supervisor_pid
 from outlive.errors import Broken, IdentityRefused, OutliveError
 from outlive.intercept.server import HttpServer
@@ -108,7 +109,11 @@ class Sidecar:
             self._way = ByFiles(
                 config, config.files, self.ordering, self.mesh, self._turned.set, lambda: bool(quorum.there)
             )
-        self.admin = Admin(self.status, Members(self.ordering, config.peers), self._way.handle, self._metrics)
+        members = Members(self.ordering, config.peers)
+        members.on_leaving = self._announce_removal
+        self._leaving: asyncio.TimerHandle | None = None
+        """While its removal is announced: brings it back to the shared front if that is refused."""
+        self.admin = Admin(self.status, members, self._way.handle, self._metrics)
         self._progress = Progress(self._way.work)
         self._shared: str | None = None
         self._queue = shared_queue()
@@ -173,12 +178,23 @@ class Sidecar:
         self._way.give_up()
         self._draining.set()
 
+    def _announce_removal(self) -> None:
+        """Leave the shared front: once removed, this replica can't tell what became of its clients' writes."""
+        if self._leaving is not None:
+            self._leaving.cancel()
+        self._leaving = asyncio.get_running_loop().call_later(limits.CHANGE_SECONDS_MAX, self._forget_removal)
+        self._turned.set()
+
+    def _forget_removal(self) -> None:
+        self._leaving = None
+        self._turned.set()
+
     async def _share(self) -> None:
         """Be part of the shared front while ready."""
         while self._config.shared is not None:
             await self._turned.wait()
             self._turned.clear()
-            ready = self._way.ready and self._quorum.there and not self._draining.is_set()
+            ready = self._way.ready and self._quorum.there and not (self._draining.is_set() or self._leaving)
             if ready and self._shared is None:
                 self._shared = await self._way.share(self._config.shared, self._queue)
             elif not ready and self._shared is not None:
