@@ -350,6 +350,21 @@ def test_a_sidecar_that_contradicts_itself_is_refused(home: Path) -> None:
             {"app": AppConfig("127.0.0.1:3002", [])},
             "app.command is empty - outlive.toml - say how the sidecar starts the service",
         ),
+        (
+            {"data_dir": "/srv/state/log", "app": AppConfig("127.0.0.1:3002", ["app"], state_dir="/srv/state/")},
+            "app.state_dir is emptied at a start, and holds data_dir - outlive.toml - give each a directory of its own",
+        ),
+        (
+            {"app": AppConfig("127.0.0.1:3002", ["app"], place="/srv/code", template="/srv/other/../code")},
+            "app.place is emptied at a start, and holds app.template - outlive.toml - give each a directory of its own",
+        ),
+        (
+            {"app": AppConfig("127.0.0.1:3002", ["app"], place="/srv/s/place", state_dir="/srv/s")},
+            (
+                "app.state_dir is emptied at a start, and holds app.place - outlive.toml"
+                " - give each a directory of its own"
+            ),
+        ),
         ({"founders": [1, 3]}, "founder 3 is not among the peers - outlive.toml - add its address to peers"),
         (
             {"state": "directory"},

@@ -547,6 +547,19 @@ def _ordered_ready(ready: str, routes: Iterable[RouteConfig], where: str) -> lis
     return [f"ready names an ordered route - {where} - name a path that changes nothing, with a route of mode read"]
 
 
+def _overlaps(config: SidecarConfig, where: str) -> list[str]:
+    """A directory that is emptied at a start must hold none of the others, but `state_dir` may lie in `place`."""
+    app = config.app
+    kept = {"data_dir": config.data_dir, "app.template": app.template, "app.protected": app.protected}
+    emptied = (("app.place", app.place, kept), ("app.state_dir", app.state_dir, kept | {"app.place": app.place}))
+    return [
+        f"{outer} is emptied at a start, and holds {inner} - {where} - give each a directory of its own"
+        for outer, directory, others in emptied
+        for inner, other in others.items()
+        if directory and other and Path(other).resolve().is_relative_to(Path(directory).resolve())
+    ]
+
+
 def _contradictions(config: SidecarConfig, where: str) -> list[str]:
     problems = [
         f"peers holds {key!r} - {where} - name each replica by its number, from 1"
@@ -555,7 +568,7 @@ def _contradictions(config: SidecarConfig, where: str) -> list[str]:
     ]
     if str(config.replica) not in config.peers:
         problems.append(f"replica {config.replica} is not among the peers - {where} - add its own address to peers")
-    problems += _snapshot_contradictions(config.state, config.snapshot, where)
+    problems += _snapshot_contradictions(config.state, config.snapshot, where) + _overlaps(config, where)
     problems += [] if config.files else _ordered_ready(config.app.ready, config.routes, where)
     problems += [
         f"founder {founder} is not among the peers - {where} - add its address to peers"
