@@ -492,3 +492,15 @@ async def test_the_data_directory_may_be_relative(tmp_path: Path, monkeypatch: p
     stage = drill.stage(msgspec.structs.replace(living, data_dir="."), "drill")
     assert stage is not None
     assert (await stage.perform()).difference == Difference("/3/text", "", INCOMPLETE)
+
+
+async def test_a_state_directory_in_the_working_directory_stays_there(tmp_path: Path) -> None:
+    """The service finds it by a relative path."""
+    living = drilled(tmp_path, ["sh", "-c", f"OUTLIVE_STATE_DIR=data exec {sys.executable} {APPS / 'rows.py'}"])
+    app = msgspec.structs.replace(living.app, state_dir=str(tmp_path / "place" / "data"))
+    living = msgspec.structs.replace(living, app=app, state="directory", snapshot=SnapshotConfig())
+    home = Path(living.data_dir) / "drill"
+    (tmp_path / "place").mkdir()
+    live(tmp_path / "place" / "data", SnapshotStore(home / WORK, living.cluster))
+    lay_out_log(home)
+    assert await drill.perform(living, home, "drill") == DrillReport("passed")

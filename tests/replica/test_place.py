@@ -168,3 +168,15 @@ def test_directories_that_swap_their_names_are_a_change(tmp_path: Path, project:
     for old, new in (("live", "old"), ("next", "live"), ("old", "next")):
         (here / old).rename(here / new)
     assert place.strays() == ["live/shop/prices", "next/shop/prices"]
+
+
+def test_a_state_directory_in_the_template_is_empty_at_the_first_start_too(tmp_path: Path, project: Path) -> None:
+    """Or a rebuilt copy would replay the log from another state than its peers had."""
+    (project / "data").mkdir()
+    (project / "data" / "seed.db").touch()
+    place = Place(tmp_path / "place", project, tmp_path / "place" / "data", lasting=True)
+    place.prepare()
+    assert not place.uses_state_dir()
+    (tmp_path / "place" / "data" / "kept.db").touch()
+    place.prepare()
+    assert place.uses_state_dir()

@@ -153,7 +153,8 @@ def stand_in_config(config: SidecarConfig, home: Path) -> SidecarConfig:
     free, app, snapshot = ports.pick(), config.app, config.snapshot
     assert app.place is not None
     seen = HOME if app.home else home
-    named = ((app.place, "place"), (app.state_dir, "app"))
+    state_name = _state_name(app.place, app.state_dir)
+    named = ((app.place, "place"), (app.state_dir, state_name))
     places = {spelled: str(seen / name) for old, name in named if old for spelled in _spellings(old)}
     host, port = split_address(app.address)
     in_variables = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}", port, places)
@@ -178,12 +179,18 @@ def stand_in_config(config: SidecarConfig, home: Path) -> SidecarConfig:
             env=dict(variable.split("=", 1) for variable in variables) | {"OUTLIVE_REPLICA": home.name},
             # If the living copy has given up its pipeline, each replay of a stand-in would learn why by a rebuild.
             pipeline=1 if exists(Path(config.data_dir, DIRECTORY_NAME, SINGLE_USE)) else app.pipeline,
-            state_dir=None if app.state_dir is None else str(seen / "app"),
+            state_dir=None if app.state_dir is None else str(seen / state_name),
             place=str(seen / "place"),
             home=None if app.home is None else str(home),
         ),
         snapshot=msgspec.structs.replace(snapshot, capture=hook(snapshot.capture), restore=hook(snapshot.restore)),
     )
+
+
+def _state_name(place: str, state_dir: str | None) -> str:
+    """A state directory in the working directory stays there: the service may find it by a relative path."""
+    outer, inner = os.path.abspath(place), Path(os.path.abspath(state_dir or "/"))
+    return str("place" / inner.relative_to(outer)) if inner.is_relative_to(outer) else "app"
 
 
 def _spellings(directory: str) -> tuple[str, str]:

@@ -40,6 +40,8 @@ class Place(NamedTuple):
                 if directory is not None and (anew or not (self.lasting and exists(directory))):
                     _refuse_link(directory)
                     _make(directory, contents, durable=self.lasting)
+                    # A state directory in there has the template's files now, which no rebuild would give it.
+                    anew |= self.state_dir is not None and self.state_dir.is_relative_to(directory)
         except OSError as error:
             raise StorageBroken(
                 f"the service's directory can't be made anew: {error}",
