@@ -320,7 +320,7 @@ async def test_who_decides_about_writes_is_told_where_states_differ(alone: Clust
     alone.members[0].report = PARTED
     await alone.goes_on(2 * DISTANCE)
     await until(lambda: alone.members[0].parted)
-    assert alone.members[0].parted == [Parted(31, 60, "/notes/3, row 1", IDS, equal_until=0, peer=ReplicaId(1))]
+    assert alone.members[0].parted == [Parted(60, "/notes/3, row 1", IDS, equal_until=0, peer=ReplicaId(1))]
 
 
 @pytest.mark.parametrize("restarted", [True, False])

@@ -473,7 +473,10 @@ class AnswerDesk:
         return chunk
 
     def _take_back(self) -> None:
-        """Forget what a service answered that is gone: it may have been wrong, and the next one says what holds."""
+        """Forget what a service answered that is gone: it may have been wrong, and the next one says what holds.
+
+        Nobody tells the desk of a rebuild. It sees that `Applier.stretch` has grown.
+        """
         if self._stretch != self._applier.stretch:
             self._stretch = self._applier.stretch
             for waiter in self._unagreed:

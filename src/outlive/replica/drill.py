@@ -9,6 +9,8 @@ copies are still equal. It takes place in a process of its own; here is decided 
     parted    equal commands led to another state: the same, and by `on_parted` all writes are refused
     unclear   a difference may be harmless: the drill is put off, and the operator is told if that happens again
 
+Only the commands between the two snapshots are executed, which may be one or two. All earlier ones show in the states.
+
 Which replica it falls to is drawn, with the last proven snapshot as the seed, so that they agree without a word. Where
 two think that it is theirs, only time is lost. Where there can be no drills, every snapshot counts as proven.
 
@@ -60,9 +62,8 @@ class _NoVerdict(Exception):
 class Parted(NamedTuple):
     """Copies hold different states, or will: by something that they do not share."""
 
-    first: Index
     last: Index
-    """It was one of these commands."""
+    """They differ after this command. Any since `equal_until` may be the cause."""
     where: str
     """In the service's state."""
     cause: str
@@ -338,7 +339,7 @@ class Drill:
             log.error(_TOLD[report.result], **facts, hint=_hint(report))
         if parted is not None:
             equal_until = self._equal_until(start)
-            self.on_parted(Parted(start.index + 1, end.index, str(parted), parted.cause, equal_until, taken_by))
+            self.on_parted(Parted(end.index, str(parted), parted.cause, equal_until, taken_by))
 
     def _equal_until(self, start: Snapshot) -> Index:
         """Return the place that is proven. A copy whose log starts after it could not be compared anew.

@@ -134,7 +134,7 @@ class Recovery:
         return unanswered + max(0, order.point_known - order.point)
 
     def give_up_start(self, first: Index, last: Index) -> None:
-        """Start over if this copy is only coming back, with a snapshot from `first` to `last`: it is no good."""
+        """Start over if this copy is not ready, and began with a snapshot from `first` to `last`: it is no good."""
         if first <= self.starter.began_with <= last and self._state != "ready":
             self.starter.overtaken.set()
 
