@@ -312,6 +312,13 @@ async def test_a_client_turned_away_is_sent_elsewhere(door: Door) -> None:
     assert answer.fields["connection"] == "close"
 
 
+async def test_no_write_follows_one_whose_first_try_is_still_under_way(door: Door) -> None:
+    """It could be executed before that one."""
+    door.replica.reply = Reply(problem(409, "key_in_flight", "Under way", "Try again."), 0, ID)
+    (answer,) = answers_of(await door.exchange(request(b"POST /a") + request(b"POST /b", b"Connection: close")))
+    assert (answer.status, answer.fields["connection"]) == (409, "close")
+
+
 async def test_a_503_of_the_service_does_not_end_the_connection(door: Door) -> None:
     door.replica.reply = Reply(Outcome(503, b"", b"busy"), 41, ID)
     received = await door.exchange(request(b"POST /a") + request(b"POST /a", b"Connection: close"))

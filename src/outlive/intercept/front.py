@@ -34,10 +34,10 @@ from outlive.types import Call, Index, Outcome, ReadMode, Reply
 
 OUTCOMES_PATH = b"/.well-known/outlive/outcomes/"
 """Followed by a request id in hexadecimal: what became of it."""
-_CLOSING = (503, 504, 507)
+_CLOSING = (409, 503, 504, 507)
 """Refusals that close the connection, so that the client reconnects elsewhere. Also, a request that this connection
-brought must not be executed after its next one (P1, FIFO). An answer with an index leaves it open, since that
-request has had its turn."""
+brought must not be executed after its next one (P1, FIFO), and after `key_in_flight` its first try may be. An answer
+with an index leaves it open, since that request has had its turn."""
 _RESERVED_PATH = b"/.well-known/outlive/"
 
 _REROUTING = PREFIX_FIELDS.union(METHOD_OVERRIDES)
