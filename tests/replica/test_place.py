@@ -180,3 +180,19 @@ def test_a_state_directory_in_the_template_is_empty_at_the_first_start_too(tmp_p
     (tmp_path / "place" / "data" / "kept.db").touch()
     place.prepare()
     assert place.uses_state_dir()
+
+
+def test_a_template_that_is_a_link_is_copied_all_the_same(tmp_path: Path, project: Path) -> None:
+    (tmp_path / "current").symlink_to(project)
+    place = Place(tmp_path / "place", tmp_path / "current")
+    place.prepare()
+    (tmp_path / "place" / "todo.db").touch()
+    assert (place.strays(), (project / "todo.db").exists()) == (["todo.db"], False)
+
+
+def test_no_state_directory_is_emptied_through_a_link_of_the_template(tmp_path: Path, project: Path) -> None:
+    (kept := tmp_path / "shared" / "db" / "kept").mkdir(parents=True)
+    (project / "var").symlink_to(tmp_path / "shared")
+    with pytest.raises(StorageBroken, match=r"it is a link - .*/place/var"):
+        Place(tmp_path / "place", project, tmp_path / "place" / "var" / "db").prepare()
+    assert kept.exists()

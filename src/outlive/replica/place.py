@@ -38,7 +38,7 @@ class Place(NamedTuple):
         try:
             for directory, contents in ((self.directory, self.template), (self.state_dir, None)):
                 if directory is not None and (anew or not (self.lasting and exists(directory))):
-                    _refuse_link(directory)
+                    self._refuse_links(directory)
                     _make(directory, contents, durable=self.lasting)
                     # A state directory in there has the template's files now, which no rebuild would give it.
                     anew |= self.state_dir is not None and self.state_dir.is_relative_to(directory)
@@ -47,6 +47,13 @@ class Place(NamedTuple):
                 f"the service's directory can't be made anew: {error}",
                 "a service that still holds old state would differ from the other copies",
             ) from error
+
+    def _refuse_links(self, directory: Path) -> None:
+        """What a link leads to is not ours to empty, nor what lies below one that the template has brought."""
+        copied = (path for path in directory.parents if self.directory and self.directory in path.parents)
+        if link := next(filter(is_symlink, (directory, *copied)), None):
+            what = f"the service's directory can't be made anew: it is a link - {link}"
+            raise StorageBroken(what, "remove the link, and have the service write only inside its directory")
 
     def uses_state_dir(self) -> bool:
         """Say whether the service has put anything there. If not, its state may be where nobody here can empty it."""
@@ -124,13 +131,6 @@ def _is_cache(directory: Path) -> bool:
     return bool(CACHE.fullmatch(directory.name)) or directory.parts[-2:] == ("node_modules", ".cache")
 
 
-def _refuse_link(directory: Path) -> None:
-    """What a link leads to is not ours to empty."""
-    if is_symlink(directory):
-        what = f"the service's directory can't be made anew: it is a link - {directory}"
-        raise StorageBroken(what, "remove the link, and have the service write only inside its directory")
-
-
 def _make(directory: Path, contents: Path | None, *, durable: bool) -> None:
     """Make a directory that is empty, or holds what `contents` does; whole or not at all.
 
@@ -143,7 +143,7 @@ def _make(directory: Path, contents: Path | None, *, durable: bool) -> None:
     if contents is None:
         new.mkdir(parents=True)
     else:
-        copy_tree(contents, new)
+        copy_tree(contents.resolve(), new)  # of a link, the copy would be a link to the user's own files
         _touch_after(_stamp(directory), new)
     if durable:
         sync_file_system(new)
