@@ -143,6 +143,15 @@ async def test_copies_may_name_their_own_directory_and_nothing_else_of_theirs(tm
     assert [one == other for one, other in zip(*digests, strict=True)] == [True, True, False]
 
 
+@pytest.mark.parametrize("place", ["place", "r1/place", "/app"])
+def test_a_short_or_relative_place_cuts_no_ordinary_text_out_of_answers(tmp_path: Path, place: str) -> None:
+    own = msgspec.structs.replace(config(tmp_path).app, place=place, state_dir="state")
+    settings = config(tmp_path, replica=1, app=own)
+    assert (matched := compose.places(settings))
+    assert not matched.search(b"user1 pays 1.50 on 1/2")
+    assert compose.agreed_environment(settings)["OUTLIVE_STATE_DIR"] == str(Path.cwd() / "state")
+
+
 def test_file_descriptors_are_shared_out_among_what_the_routes_need(tmp_path: Path) -> None:
     plain, passing = config(tmp_path), config(tmp_path, routes=[RouteConfig("/ws", "pass")])
     assert compose.shares(plain, 1 << 20)[:2] == (4096, limits.CONNECTIONS_REFUSED_MAX)

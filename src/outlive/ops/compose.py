@@ -146,9 +146,8 @@ def service(config: SidecarConfig, processes: Processes | None = None) -> ChildS
 
 def place(config: SidecarConfig) -> Place:
     """Where the service runs."""
-    directory, template, state_dir = (
-        None if path is None else Path(path) for path in (config.app.place, config.app.template, config.app.state_dir)
-    )
+    given = config.app.place, config.app.template, config.app.state_dir
+    directory, template, state_dir = (None if path is None else Path(os.path.abspath(path)) for path in given)
     return Place(directory, template, state_dir, lasting=config.state == "contract")
 
 
@@ -177,7 +176,7 @@ def _environment(config: SidecarConfig) -> dict[str, str]:
 def agreed_environment(config: SidecarConfig) -> dict[str, str]:
     """What a service is told; whatever could make copies differ by their surroundings is fixed."""
     host, port = split_address(config.app.address)
-    own = {} if config.app.state_dir is None else {"OUTLIVE_STATE_DIR": config.app.state_dir}
+    own = {} if config.app.state_dir is None else {"OUTLIVE_STATE_DIR": os.path.abspath(config.app.state_dir)}
     return {
         "HOST": host,
         "PORT": str(port),
@@ -307,10 +306,13 @@ def copy(
 
 
 def places(config: SidecarConfig) -> re.Pattern[bytes] | None:
-    """What matches the directory of any copy, given that of this one: they differ by the replica's name, if at all."""
-    if config.app.place is None:
+    """What matches the directory of any copy, given that of this one. It is cut out of answers before they are hashed.
+
+    The operator has to see that they differ by the replica's name at most, or equal answers may get other digests.
+    """
+    if (own := place(config).directory) is None:
         return None
-    home = re.escape(os.fsencode(Path(config.app.place).parent))
+    home = re.escape(os.fsencode(own.parent if own.parent.name else own))  # never "/", which any text may hold
     name = b"r%d" % config.replica
     return re.compile(home.removesuffix(name) + rb"r\d+" if home.endswith(b"/" + name) else home)
 
