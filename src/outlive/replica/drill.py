@@ -9,7 +9,7 @@ copies are still equal. It takes place in a process of its own; here is decided 
     parted    equal commands led to another state: the same, and by `on_parted` all writes are refused
     unclear   a difference may be harmless: the drill is put off, and the operator is told if that happens again
 
-Only the commands between the two snapshots are executed, which may be one or two. All earlier ones show in the states.
+A drill executes only the commands between the two snapshots. Those may be very few; earlier ones show in the states.
 
 Which replica it falls to is drawn, with the last proven snapshot as the seed, so that they agree without a word. Where
 two think that it is theirs, only time is lost. Where there can be no drills, every snapshot counts as proven.
@@ -50,7 +50,7 @@ WORK = "work"
 _PART = ".log"
 _ERRORS = "server-errors.json"
 NOT_COMPARED = "a copy is not compared: no snapshot of it came in time"
-OTHER_VERSION = "it found a difference, but the peer runs another version (have all replicas run the same)"
+OTHER_VERSION = "it found a difference, but one of its snapshots is of another version (if that lasts, upgrade all)"
 UNCLEAR_IN_A_ROW = 2
 """After so many drills with one peer that found a difference and gave no verdict, the operator is told."""
 
