@@ -327,3 +327,17 @@ def test_no_write_on_the_shared_port_fails_while_replicas_are_removed(clusters: 
         finally:
             done.set()
     assert (removed, {status for one in writing for status in one.result()}) == ([0, 0], {201})
+
+
+def test_replicas_return_to_the_shared_port_if_no_removal_follows(clusters: Clusters) -> None:
+    status = clusters.start((*ITEMS, "items")).status()
+    for replica in status.replicas:
+        with Client(replica.admin_url) as admin:
+            assert admin.ask("POST", "/members/leaving", Origin="http://example.org").status == 403
+            assert admin.ask("POST", "/members/leaving").status == 200
+
+    def is_served() -> bool | None:
+        with Client(status.url, 30) as client:
+            return client.ask("GET", "/").status == 200 or None
+
+    eventually(is_served, 30, "a replica is back at the shared port")
