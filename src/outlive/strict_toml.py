@@ -20,6 +20,9 @@ from typing import Any, NamedTuple, Union, get_args, get_origin
 import msgspec
 from msgspec import Meta, Struct
 
+from outlive.durable import as_text
+from outlive.errors import Misuse
+
 Path = tuple[str | int, ...]
 """Keys and array positions from the top of a document, as in ("routes", 0, "mode")."""
 
@@ -121,7 +124,14 @@ def nested(found: Mapping[str, Sourced]) -> dict[str, Any]:
 def dump(config: Struct) -> str:
     """`config` as a TOML document, one line per field; None is left out."""
     fields: dict[str, Any] = msgspec.to_builtins(config)
-    return "".join(f"{key} = {_inline(value)}\n" for key, value in fields.items() if value is not None)
+    return "".join(f"{key} = {inline(value)}\n" for key, value in fields.items() if value is not None)
+
+
+def refuse_other_than_text(*words: str) -> None:
+    """Raise Misuse for a word that a TOML file could not hold."""
+    for word in words:
+        if (text := as_text(word)) != word:
+            raise Misuse(f"this is not UTF-8: {text} - command line", "rename it, or give it inside a script")
 
 
 def suggest(name: str, known: Iterable[str]) -> str:
@@ -190,11 +200,11 @@ def _is_shape(kind: Any) -> bool:
     return isinstance(kind, type) and issubclass(kind, Struct)
 
 
-def _inline(value: Any) -> str:
+def inline(value: Any) -> str:
     """A TOML value on one line; JSON's strings, numbers and booleans are TOML's too, except for a raw DEL."""
     if isinstance(value, dict):
-        items = (f"{_inline(key)} = {_inline(item)}" for key, item in value.items() if item is not None)
+        items = (f"{inline(key)} = {inline(item)}" for key, item in value.items() if item is not None)
         return "{" + ", ".join(items) + "}"
     if isinstance(value, list):
-        return "[" + ", ".join(map(_inline, value)) + "]"
+        return "[" + ", ".join(map(inline, value)) + "]"
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")

@@ -56,6 +56,10 @@ from outlive.ops.rundir import RunDirectory
         (("members", "remove", "r1"), 5, "no run is going on"),
         (("members", "replace", "r1"), 5, "no run is going on"),
         (("members", "remove"), 2, "missing argument"),
+        (("members", "add", "--now"), 2, "see `outlive members add --help`"),
+        (("run", "--port"), 2, "see `outlive run --help`"),
+        (("walk", "run"), 2, "see `outlive --help`"),
+        (("init", "--", "caf\udce9"), 2, r"not UTF-8: caf\xe9"),
     ],
 )
 def test_an_error_is_one_line_on_stderr(outlive: Outlive, arguments: tuple[str, ...], code: int, words: str) -> None:
@@ -113,6 +117,12 @@ def test_init_writes_settings_that_are_the_defaults_and_overwrites_nothing(outli
     assert (done.code, done.out) == (2, "")
     assert "exists already" in done.err
     assert Path("outlive.toml").read_text() == text
+
+
+def test_init_writes_down_the_command_that_it_is_given(outlive: Outlive) -> None:
+    command = ["sh", "-c", 'exec ./café --port "{port}" \\\n--quiet']
+    assert outlive("init", "--", *command).code == 0
+    assert load_run({}).run == RunConfig(command=command)
 
 
 def test_init_where_nobody_may_write(outlive: Outlive, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -48,7 +48,7 @@ from outlive.ops.rundir import RunDirectory, Trust
 from outlive.ops.sim_commands import sim
 from outlive.paths import is_file
 from outlive.replica.letters import LACKS_STATE_PAGE
-from outlive.strict_toml import Sourced
+from outlive.strict_toml import Sourced, inline, refuse_other_than_text
 lazy from outlive.ops.demo import Demo
 lazy from outlive.ops.sidecar import main as be_sidecar
 lazy from outlive.ops.supervisor import Supervisor
@@ -135,10 +135,22 @@ def run_command(arguments: list[str]) -> int:
         what = " ".join(error.format_message().split()).replace(": Value error, ", ": ")  # pydantic's filler
         if not what:
             return Misuse.exit_code  # a group of verbs without one: typer has shown its help
-        raise Misuse(f"{what[:1].lower()}{what[1:].rstrip('.')} - command line", "see `outlive --help`") from error
+        hint = f"see `{_verb(arguments)} --help`"
+        raise Misuse(f"{what[:1].lower()}{what[1:].rstrip('.')} - command line", hint) from error
     except typer.Abort as error:
         raise KeyboardInterrupt from error
     return result if isinstance(result, int) else 0
+
+
+def _verb(arguments: list[str]) -> str:
+    """Return the start of a command line, as far as it names verbs: "outlive members add"."""
+    words, command = ["outlive"], typer.main.get_command(app)
+    for word in arguments:
+        if word not in (verbs := getattr(command, "commands", {})):
+            break
+        words.append(word)
+        command = verbs[word]
+    return " ".join(words)
 
 
 def misplaced_flags(arguments: list[str]) -> list[str]:
@@ -384,13 +396,16 @@ app.command(
 )(health_commands.doctor)
 
 
-@app.command()
-def init() -> None:
+@app.command(context_settings={"allow_interspersed_args": False}, epilog="Example: outlive init -- python app.py")
+def init(command: Annotated[list[str] | None, typer.Argument(help="The service, after --.")] = None) -> None:
     """Write an annotated outlive.toml here."""
-    path = Path(config.PROJECT_FILE)
+    path, text = Path(config.PROJECT_FILE), resources.files("outlive.ops").joinpath("outlive.toml").read_text()
+    if command:
+        refuse_other_than_text(*command)
+        text = text.replace('# command = ["python", "app.py"]', f"command = {inline(command)}")
     try:
-        with path.open("x") as out:
-            out.write(resources.files("outlive.ops").joinpath("outlive.toml").read_text())
+        with path.open("x", encoding="utf-8") as out:
+            out.write(text)
     except FileExistsError as error:
         raise Misuse(f"exists already - {path.absolute()}", "edit it, or move it away first") from error
     except OSError as error:

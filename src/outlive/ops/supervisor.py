@@ -22,7 +22,7 @@ import msgspec
 
 from outlive import limits
 from outlive.config import RunConfig, SidecarConfig
-from outlive.durable import as_text, replace_file
+from outlive.durable import replace_file
 from outlive.errors import Misuse, OutliveError, StorageBroken
 from outlive.files.own import claim, refuse_without_room
 from outlive.intercept.server import HttpServer
@@ -43,7 +43,7 @@ from outlive.ops.waiting import Waiting
 from outlive.paths import matching
 from outlive.replica.letters import LACKS_STATE_PAGE
 from outlive.replica.processes import kill_leftovers
-from outlive.strict_toml import dump
+from outlive.strict_toml import dump, refuse_other_than_text
 
 FAILURES_NAMED = 3
 """After so many in a row, the status names a sidecar."""
@@ -78,7 +78,7 @@ class Supervisor:
         For `trust`, see `resumption`.
         """
         refuse_missing_program(run.command)
-        _refuse_other_than_text(*run.command, str(directory.path))
+        refuse_other_than_text(*run.command, str(directory.path))
         if trust and (run.files or run.state == "contract"):
             hint = "leave it out; to rebuild a copy, use `outlive members replace`"
             raise Misuse("--trust has no effect on a service that goes on from its own files or state", hint)
@@ -412,13 +412,6 @@ class Supervisor:
             # `outlive stop` goes by this, and must not lose its guard because the machine is busy.
             kept = {"snapshots_suspected": self._told.get(name, {}).get("snapshots_suspected", False)}
             self._told[name] = kept | {"state": silent if self._heard.get(name) == child.pid else "starting"}
-
-
-def _refuse_other_than_text(*words: str) -> None:
-    """Raise Misuse for a word that the replicas' settings could not hold: they are UTF-8."""
-    for word in words:
-        if (text := as_text(word)) != word:
-            raise Misuse(f"this is not UTF-8: {text} - command line", "rename it, or give it inside a script")
 
 
 def _may_have_migrated(row: dict[str, Any]) -> bool:
