@@ -137,9 +137,9 @@ async def test_copies_may_name_their_own_directory_and_nothing_else_of_theirs(tm
     for number in (1, 2):
         home = tmp_path / f"r{number}"
         own = msgspec.structs.replace(config(tmp_path).app, place=str(home / "place"))
-        matched = compose.places(config(tmp_path, replica=number, app=own))
+        matched = compose.copy_paths(config(tmp_path, replica=number, app=own))
         texts = (f"here: {home}/place/x", f"there: {tmp_path}/r1/place", f"on port 300{number}")
-        digests.append([AnswerDigest(places=matched)(Outcome(200, b"", text.encode())) for text in texts])
+        digests.append([AnswerDigest(copy_paths=matched)(Outcome(200, b"", text.encode())) for text in texts])
     assert [one == other for one, other in zip(*digests, strict=True)] == [True, True, False]
 
 
@@ -147,7 +147,7 @@ async def test_copies_may_name_their_own_directory_and_nothing_else_of_theirs(tm
 def test_a_short_or_relative_place_cuts_no_ordinary_text_out_of_answers(tmp_path: Path, place: str) -> None:
     own = msgspec.structs.replace(config(tmp_path).app, place=place, state_dir="state")
     settings = config(tmp_path, replica=1, app=own)
-    assert (matched := compose.places(settings))
+    assert (matched := compose.copy_paths(settings))
     assert not matched.search(b"user1 pays 1.50 on 1/2")
     assert compose.agreed_environment(settings)["OUTLIVE_STATE_DIR"] == str(Path.cwd() / "state")
 

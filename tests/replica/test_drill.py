@@ -285,6 +285,7 @@ async def test_a_drill_that_had_to_go_back_to_an_old_snapshot_is_not_repeated_at
     one.drill._taken *= limits.DRILL_CHECKPOINTS  # as if more had been taken, and doubted
     one.report, one.drill._ready = DrillReport("failed", "it lacks a field"), lambda: True
     await until(lambda: one.drill.ended_badly)
+    one.drill._forget_covered()
     assert not one.drill._due()
 
 

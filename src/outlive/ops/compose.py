@@ -26,6 +26,7 @@ from outlive.intercept.connection import Deadlines
 from outlive.intercept.front import Front, FrontOptions, is_read
 from outlive.intercept.server import HttpServer, ServerOptions
 from outlive.ops import drill
+from outlive.ops.layout import place_of
 from outlive.ops.mounts import enter_mounts
 from outlive.ops.procs import die_with_parent, never_wait_for_disk, weigh_session
 from outlive.ops.project import with_port
@@ -39,7 +40,6 @@ from outlive.replica.desk import AnswerDesk, World
 from outlive.replica.drivers import CommandDriver, DirectoryDriver, HttpDriver, StateDriver
 from outlive.replica.majority import MajorityOptions
 from outlive.replica.options import CopyOptions
-from outlive.replica.place import Place
 from outlive.replica.processes import Processes, processes_of
 from outlive.replica.read_back import ReadBack
 from outlive.replica.samples import Samples
@@ -136,7 +136,7 @@ def service(config: SidecarConfig, processes: Processes | None = None) -> ChildS
         _environment(config),
         app.address,
         before_exec,
-        place(config),
+        place_of(config),
         processes or processes_of(Path(config.data_dir)),
         app.ready,
         app.start_seconds,
@@ -144,25 +144,18 @@ def service(config: SidecarConfig, processes: Processes | None = None) -> ChildS
     )
 
 
-def place(config: SidecarConfig) -> Place:
-    """Where the service runs."""
-    given = config.app.place, config.app.template, config.app.state_dir
-    directory, template, state_dir = (None if path is None else Path(os.path.abspath(path)) for path in given)
-    return Place(directory, template, state_dir, lasting=config.state == "contract")
-
-
 def driver(config: SidecarConfig) -> StateDriver | None:
     """How the service's state is taken and put back; None if it is not."""
     snapshot, app = config.snapshot, config.app
     if config.state == "directory":
         assert app.state_dir is not None, "refused with the settings"
-        return DirectoryDriver(Path(app.state_dir), place(config).strays, app.start_seconds)
+        return DirectoryDriver(Path(app.state_dir), place_of(config).strays, app.start_seconds)
     if snapshot.driver == "http":
         return HttpDriver(app.address, snapshot.get, snapshot.put, app.start_seconds)
     if snapshot.driver == "command":
         environment = _environment(config)
         processes = processes_of(Path(config.data_dir))
-        directory, enter = place(config).directory, functools.partial(enter_mounts, config)
+        directory, enter = place_of(config).directory, functools.partial(enter_mounts, config)
         capture, restore = with_port(snapshot.capture, app.address), with_port(snapshot.restore, app.address)
         return CommandDriver(capture, restore, environment, processes, directory, enter, app.start_seconds)
     return None
@@ -261,7 +254,7 @@ def copy_options(config: SidecarConfig, *, first_life: bool) -> CopyOptions:
         majority=MajorityOptions(
             wait=config.answers == "majority",
             noise=tuple(config.ignored_fields),
-            places=places(config),
+            copy_paths=copy_paths(config),
             first_life=first_life,
             says_when_loaded=bool(config.app.ready),
         ),
@@ -295,9 +288,9 @@ def copy(
     # Without a ledger, a later start would take it for lost.
     if not (order.status().point or made.majority.agreement.write_and_sync()):
         raise StorageBroken(f"the record of answers can't be written - {options.answers}", "check the disk")
-    made.recovery.starter.can_be_emptied = place(config).uses_state_dir
+    made.recovery.starter.can_be_emptied = place_of(config).uses_state_dir
     if config.state == "directory" and made.checkpoints:
-        made.checkpoints.uses_state_dir = place(config).uses_state_dir
+        made.checkpoints.uses_state_dir = place_of(config).uses_state_dir
     if config.state == "volatile":
         process.watches_late_workers = True
         if made.checkpoints:
@@ -305,12 +298,12 @@ def copy(
     return made
 
 
-def places(config: SidecarConfig) -> re.Pattern[bytes] | None:
+def copy_paths(config: SidecarConfig) -> re.Pattern[bytes] | None:
     """What matches the directory of any copy, given that of this one. It is cut out of answers before they are hashed.
 
     The operator has to see that they differ by the replica's name at most, or equal answers may get other digests.
     """
-    if (own := place(config).directory) is None:
+    if (own := place_of(config).directory) is None:
         return None
     home = re.escape(os.fsencode(own.parent if own.parent.name else own))  # never "/", which any text may hold
     name = b"r%d" % config.replica

@@ -22,6 +22,7 @@ from outlive import limits
 from outlive.addresses import join_address, split_address
 from outlive.config import SidecarConfig, child_environment
 from outlive.ops import ports
+from outlive.ops.layout import place_of
 from outlive.ops.mounts import HOME
 from outlive.ops.procs import die_with_parent, give_way
 from outlive.paths import exists
@@ -29,7 +30,6 @@ from outlive.replica.answers_directory import DIRECTORY_NAME, SINGLE_USE
 from outlive.replica.drill import Stage
 from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.drivers import restore_seconds
-from outlive.replica.place import Place
 from outlive.replica.processes import signal_name
 from outlive.strict_toml import dump
 
@@ -69,8 +69,7 @@ def stage(config: SidecarConfig, job: Job) -> Stage | None:
 
 def _obstacle(config: SidecarConfig) -> str:
     """A `contract` service may keep its state anywhere. A second copy must not start on the living one's files."""
-    state_dir = config.app.state_dir
-    if config.state != "contract" or (state_dir and Place(state_dir=Path(state_dir)).uses_state_dir()):
+    if config.state != "contract" or place_of(config).uses_state_dir():
         return ""
     return "a service in state contract that keeps nothing in $OUTLIVE_STATE_DIR may share its state with a second copy"
 
@@ -153,13 +152,14 @@ def stand_in_config(config: SidecarConfig, home: Path) -> SidecarConfig:
     free, app, snapshot = ports.pick(), config.app, config.snapshot
     assert app.place is not None
     seen = HOME if app.home else home
-    state_name = _state_name(app.place, app.state_dir)
+    inside = place_of(config).state_in_directory  # it stays there: the service may find it by a relative path
+    state_name = "app" if inside is None else str("place" / inside)
     named = ((app.place, "place"), (app.state_dir, state_name))
-    places = {spelled: str(seen / name) for old, name in named if old for spelled in _spellings(old)}
+    new_paths = {spelled: str(seen / name) for old, name in named if old for spelled in _spellings(old)}
     host, port = split_address(app.address)
-    in_variables = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}", port, places)
-    in_command = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}|{_BEFORE_AN_ARGUMENT}", port, places)
-    hook = _moving(r"(?<![\d./-])", port, places)  # one that is missed would put an old state into the living copy
+    in_variables = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}", port, new_paths)
+    in_command = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}|{_BEFORE_AN_ARGUMENT}", port, new_paths)
+    hook = _moving(r"(?<![\d./-])", port, new_paths)  # one that is missed would put an old state into the living copy
     inherited = map("=".join, child_environment({}).items())
     leading_here = [variable for variable in inherited if in_variables([variable]) != [variable]]
     variables = in_variables([*leading_here, *map("=".join, app.env.items())])
@@ -187,24 +187,20 @@ def stand_in_config(config: SidecarConfig, home: Path) -> SidecarConfig:
     )
 
 
-def _state_name(place: str, state_dir: str | None) -> str:
-    """A state directory in the working directory stays there: the service may find it by a relative path."""
-    outer, inner = os.path.abspath(place), Path(os.path.abspath(state_dir or "/"))
-    return str("place" / inner.relative_to(outer)) if inner.is_relative_to(outer) else "app"
-
-
 def _spellings(directory: str) -> tuple[str, str]:
     """Return it as written, and tidied. Both are absolute: a relative path leads a stand-in into its own place."""
     return os.path.join(os.getcwd(), directory.rstrip("/")), os.path.abspath(directory)
 
 
-def _moving(before: str, port: int, places: dict[str, str]) -> Callable[[Sequence[str]], list[str]]:
-    """Return what has words lead to a stand-in: by its `places`, and by `{port}` for a `port` that follows `before`."""
+def _moving(before: str, port: int, new_paths: dict[str, str]) -> Callable[[Sequence[str]], list[str]]:
+    """Return a function that points words at a stand-in: it replaces paths, and a `port` that follows `before`."""
     own_port = re.compile(rf"({before}){port}(?![\w.-])")
-    own_path = re.compile("|".join(map(re.escape, sorted(places, key=len, reverse=True))))  # /a/b-data before /a/b
+    own_path = re.compile("|".join(map(re.escape, sorted(new_paths, key=len, reverse=True))))  # /a/b-data before /a/b
 
     def moved(words: Sequence[str]) -> list[str]:
-        text = own_path.sub(lambda found: found[0] if _is_in_other_path(found) else places[found[0]], "\0".join(words))
+        text = own_path.sub(
+            lambda found: found[0] if _is_in_other_path(found) else new_paths[found[0]], "\0".join(words)
+        )
         return own_port.sub(r"\1{port}", text).split("\0") if words else []
 
     return moved

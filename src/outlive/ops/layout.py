@@ -16,6 +16,7 @@ from outlive.errors import Misuse
 from outlive.ops.ports import HOST
 from outlive.ops.project import WORK, Project, own_words
 from outlive.paths import is_dir
+from outlive.replica.place import Place
 
 SHARED = (
     *("consensus", "storage", "state", "routes", "http", "answers"),
@@ -86,6 +87,13 @@ def sidecar_config(run: RunConfig, layout: Layout, app_port: int, gate: str, **i
         **{key: getattr(run, key) for key in SHARED},
         **identity,
     )
+
+
+def place_of(config: SidecarConfig) -> Place:
+    """Return where a sidecar's service runs."""
+    given = config.app.place, config.app.template, config.app.state_dir
+    directory, template, state_dir = (None if path is None else Path(os.path.abspath(path)) for path in given)
+    return Place(directory, template, state_dir, lasting=config.state == "contract")
 
 
 def resolved_paths(run: RunConfig, project: Project) -> list[str]:

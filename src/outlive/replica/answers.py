@@ -112,15 +112,15 @@ class WrongAnswer(NamedTuple):
 class AnswerDigest:
     """Computes digests. Left out are NOISE, the fields in `noise`, a cookie's Expires, and directories of copies.
 
-    `places` matches all of those directories, since a client may name any copy's, and equal texts have to stay equal.
+    `copy_paths` matches all those directories: a client may name any copy's, and equal texts have to stay equal.
     Addresses count, for a service that stores its own is not the same everywhere.
 
     Of failures only the status counts: what explains them names times, addresses in memory, or any one of
     several things that are wrong.
     """
 
-    def __init__(self, noise: Iterable[str] = (), places: re.Pattern[bytes] | None = None) -> None:
-        self._places = places
+    def __init__(self, noise: Iterable[str] = (), copy_paths: re.Pattern[bytes] | None = None) -> None:
+        self._copy_paths = copy_paths
         self._noise = frozenset(name.lower().encode() for name in (*NOISE, *noise))
         self.kind = FORMAT + blake2b(b" ".join(sorted(self._noise)), digest_size=16 - len(FORMAT)).digest()
         """Digests of another kind left out other fields: `without_fields` makes them comparable."""
@@ -172,7 +172,7 @@ class AnswerDigest:
 
     def _shared(self, text: bytes) -> bytes:
         """Return `text` without the directories of copies."""
-        return text if self._places is None else self._places.sub(b"", text)
+        return text if self._copy_paths is None else self._copy_paths.sub(b"", text)
 
     def _meant(self, head: bytes) -> Iterable[tuple[str, bytes]]:
         """Yield name and line of each field that carries meaning."""

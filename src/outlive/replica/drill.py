@@ -173,6 +173,7 @@ class Drill:
         await self._wait_until_possible()
         while True:
             await asyncio.sleep(limits.SNAPSHOT_TELL_SECONDS)
+            self._forget_covered()
             if self._due() and self._ready() and self._ordering.writable:
                 try:
                     await self._carry_out()
@@ -193,21 +194,30 @@ class Drill:
             self._statistics = DrillStatistics("off", why, 0, 0)
             self._store.prove(ALL_PROVEN)  # so none is ever due again; peers take it for no proof
 
-    def _due(self) -> bool:
-        """Forget the checkpoints that a drill has covered, and say whether those since call for one here.
+    def _forget_covered(self) -> None:
+        self._taken = [slot for slot in self._taken if slot > self._covered]
 
-        One that failed here is tried again once a later one has passed elsewhere, also at the leader. While this
-        sidecar lives, only a pass here clears the failure, and until then deploys are refused.
-        Otherwise the first checkpoint ever calls for one, and then each DRILL_CHECKPOINTS-th since the last drill.
+    def _due(self) -> bool:
+        """Say whether this replica holds a drill now. Each drill needs a checkpoint that none has covered."""
+        has_new_checkpoint = bool(self._taken) and self._taken[-1] > self._put_off
+        return has_new_checkpoint and (self._may_clear_failure() or self._is_scheduled())
+
+    @property
+    def _covered(self) -> Slot:
+        """The last slot that was tried here, or has passed anywhere; 0 before the first drill."""
+        return max(self._store.proven_slot, self._tried)
+
+    def _may_clear_failure(self) -> bool:
+        """A drill that failed here is tried again once a later one has passed elsewhere, even at the leader.
+
+        While this sidecar lives, only a pass here clears the failure, and until then deploys are refused.
         """
-        last = max(self._store.proven_slot, self._tried)
-        self._taken = [slot for slot in self._taken if slot > last]
-        if not self._taken or self._taken[-1] <= self._put_off:
-            return False
-        if self._statistics.result == "failed" and self._store.proven_slot > self._tried:
-            return True
-        late_by = len(self._taken) - (limits.DRILL_CHECKPOINTS if last else 1)
-        return late_by >= 0 and self._is_our_turn(late_by // limits.DRILL_CHECKPOINTS)
+        return self._statistics.result == "failed" and self._store.proven_slot > self._tried
+
+    def _is_scheduled(self) -> bool:
+        """The first checkpoint ever calls for a drill, and then each DRILL_CHECKPOINTS-th since the last drill."""
+        late_by = len(self._taken) - (limits.DRILL_CHECKPOINTS if self._covered else 1)
+        return late_by >= 0 and self._is_our_turn(missed=late_by // limits.DRILL_CHECKPOINTS)
 
     def _is_our_turn(self, missed: int) -> bool:
         """Say whether it falls to this replica; to the leader only if no other one can hold it.

@@ -49,13 +49,13 @@ def listening(pids: Iterable[int]) -> dict[int, set[Address]]:
             continue
         else:
             found[pid] |= {tuple(one.laddr) for one in connections if one.status == psutil.CONN_LISTEN}
-    return {pid: places for pid, places in found.items() if places}
+    return {pid: addresses for pid, addresses in found.items() if addresses}
 
 
 def open_addresses(listeners: Listeners) -> set[str]:
     """Return those of their addresses that other machines may reach."""
-    places = set().union(*listeners.values()) - {UNSEEN}
-    hosts = ((host.removeprefix(_IPV4_MAPPED), port) for host, port in places)
+    addresses = set().union(*listeners.values()) - {UNSEEN}
+    hosts = ((host.removeprefix(_IPV4_MAPPED), port) for host, port in addresses)
     return {join_address(host, port) for host, port in hosts if not is_loopback(host)}
 
 
@@ -88,8 +88,8 @@ def siblings(listeners: Listeners) -> Listeners:
     A master shares a socket with a child. So does a worker that has a process pool, but that is a master's child.
     """
     with contextlib.suppress(psutil.Error):  # one has ended, which `Lives` tells
-        parents = ((psutil.Process(pid).ppid(), places) for pid, places in listeners.items())
-        masters = {pid for pid, places in parents if pid in listeners and places & {UNSEEN, *listeners[pid]}}
+        parents = ((psutil.Process(pid).ppid(), addresses) for pid, addresses in listeners.items())
+        masters = {pid for pid, addresses in parents if pid in listeners and addresses & {UNSEEN, *listeners[pid]}}
         masters -= {pid for pid in masters if psutil.Process(pid).ppid() in masters}
         children = [child for pid in masters for child in psutil.Process(pid).children() if child.pid not in listeners]
         return listening(child.pid for child in children)
@@ -107,18 +107,20 @@ def late_children(listeners: Listeners) -> tuple[list[int], list[int]]:
         with contextlib.suppress(psutil.Error):  # it has ended, which `Lives` tells
             children += (child for child in psutil.Process(pid).children() if child.pid not in listeners)
     # Only now: a worker that is born between the two looks would be taken for another child.
-    workers = [pid for pid, places in siblings(listeners).items() if UNSEEN not in places]
+    workers = [pid for pid, addresses in siblings(listeners).items() if UNSEEN not in addresses]
     children = [child for child in children if child.pid not in workers]
-    held, places = set().union(*listeners.values()) - {UNSEEN}, listening(child.pid for child in children)
+    held, addresses = set().union(*listeners.values()) - {UNSEEN}, listening(child.pid for child in children)
     born_by = time.clock_gettime(time.CLOCK_BOOTTIME) - LATE_WORKER_SECONDS
     workers = [pid for pid in workers if _started_at(pid) <= born_by]
-    return workers, [child.pid for child in children if held & places.get(child.pid, set()) or _is_node_worker(child)]
+    return workers, [
+        child.pid for child in children if held & addresses.get(child.pid, set()) or _is_node_worker(child)
+    ]
 
 
 def late_servers(listeners: Listeners, pids: Iterable[int]) -> list[int]:
     """Return those of `pids` that listen where none of the known `listeners` does. Blocks."""
     held = {UNSEEN}.union(*listeners.values())
-    return [pid for pid, places in listening({*pids} - listeners.keys()).items() if places - held]
+    return [pid for pid, addresses in listening({*pids} - listeners.keys()).items() if addresses - held]
 
 
 def _is_node_worker(process: psutil.Process) -> bool:

@@ -67,7 +67,7 @@ class MajorityOptions(NamedTuple):
     """Answers leave once a majority gave them; else at once."""
     noise: tuple[str, ...] = ()
     """More fields of answers that are not compared."""
-    places: re.Pattern[bytes] | None = None
+    copy_paths: re.Pattern[bytes] | None = None
     """Matches the directories in which copies run: each may name its own in its answers."""
     first_life: bool = False
     """This replica has never run before, so no earlier life of it has answered anything."""
@@ -168,7 +168,7 @@ class Majority:
         """Of a retrial that is not compared yet: where this copy has failed, and the answer before is given up."""
         self._me = me
         self._ordering = ordering
-        self.digest_of = AnswerDigest(options.noise, options.places)
+        self.digest_of = AnswerDigest(options.noise, options.copy_paths)
         self.ahead = LogAhead(ordering)
         self.directory = directory
         if not exists(directory):

@@ -36,17 +36,28 @@ class Place(NamedTuple):
     def prepare(self, *, anew: bool = False) -> None:
         """See that all is there for a start, as for the first one if `anew`. Blocks. Raises StorageBroken."""
         try:
-            for directory, contents in ((self.directory, self.template), (self.state_dir, None)):
-                if directory is not None and (anew or not (self.lasting and exists(directory))):
-                    self._refuse_links(directory)
-                    _make(directory, contents, durable=self.lasting)
-                    # A state directory in there has the template's files now, which no rebuild would give it.
-                    anew |= self.state_dir is not None and self.state_dir.is_relative_to(directory)
+            copied = self._provide(self.directory, self.template, anew=anew)
+            # A state directory in a new copy has the template's files, which no rebuild would give it.
+            self._provide(self.state_dir, None, anew=anew or (copied and self.state_in_directory is not None))
         except OSError as error:
             raise StorageBroken(
                 f"the service's directory can't be made anew: {error}",
                 "a service that still holds old state would differ from the other copies",
             ) from error
+
+    @property
+    def state_in_directory(self) -> Path | None:
+        """The relative path of the state directory, if that lies in the working directory."""
+        outer, inner = self.directory, self.state_dir
+        return inner.relative_to(outer) if outer and inner and inner.is_relative_to(outer) else None
+
+    def _provide(self, directory: Path | None, contents: Path | None, *, anew: bool) -> bool:
+        """Make one of the directories, unless it is to be kept. Say whether it was made."""
+        if directory is None or (self.lasting and not anew and exists(directory)):
+            return False
+        self._refuse_links(directory)
+        _make(directory, contents, durable=self.lasting)
+        return True
 
     def _refuse_links(self, directory: Path) -> None:
         """What a link leads to is not ours to empty, nor what lies below one that the template has brought."""

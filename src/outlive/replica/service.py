@@ -179,17 +179,17 @@ class ChildService:
             await self._start(prepare, anew=anew)
             lacking = await self._comes_up(attempt)
             may_be_loading = self._by_requests and not lacking and not self._ready
-            places = await (self._listening_once_loaded() if may_be_loading else self._listening())
-            if not lacking and not self._at_our_port(places):
+            listeners = await (self._listening_once_loaded() if may_be_loading else self._listening())
+            if not lacking and not self._at_our_port(listeners):
                 lacking = CLOSED if await listens(self._host, self._port) is False else STRANGER
                 await self._reap(GIVE_UP_SECONDS if lacking == CLOSED else limits.SERVICE_EXIT_GRACE_SECONDS)
             if not lacking:
-                await self._watch(places)
+                await self._watch(listeners)
                 return
-            self._tell_not_up(attempt, lacking, await self._elsewhere(places))
+            self._tell_not_up(attempt, lacking, await self._elsewhere(listeners))
 
-    def _at_our_port(self, places: Listeners) -> list[int]:
-        return [pid for pid in places if {port for _, port in places[pid]} & {self._port, UNSEEN[1]}]
+    def _at_our_port(self, listeners: Listeners) -> list[int]:
+        return [pid for pid in listeners if {port for _, port in listeners[pid]} & {self._port, UNSEEN[1]}]
 
     async def _listening_once_loaded(self) -> Listeners:
         """Return who listens once no process is busy but those at our port: nginx is up before what is behind it."""
@@ -197,15 +197,15 @@ class ChildService:
         until = loop.time() + min(BACKEND_SECONDS_MAX, self._start_seconds)
         while True:
             busy = {*filter(is_busy, self._processes.started())}
-            places = await self._listening()
-            if not places or busy <= {*self._at_our_port(places)} or loop.time() > until:
-                return places
+            listeners = await self._listening()
+            if not listeners or busy <= {*self._at_our_port(listeners)} or loop.time() > until:
+                return listeners
             await asyncio.sleep(ASK_SECONDS)
 
-    async def _watch(self, places: Listeners) -> None:
+    async def _watch(self, listeners: Listeners) -> None:
         """Take those that listen now for the service."""
-        servers = self._at_our_port(places)
-        behind = {pid: at for pid, at in places.items() if pid not in servers and self._by_requests}
+        servers = self._at_our_port(listeners)
+        behind = {pid: at for pid, at in listeners.items() if pid not in servers and self._by_requests}
         for pid in (*servers, *behind):
             self._lives.add(pid)
         holders = {port: [*behind] for at in behind.values() for _, port in at} | {self._port: servers}
@@ -214,10 +214,10 @@ class ChildService:
         self._strangers = [Strangers(port, self._processes.started) for port in holders]
         self.several_workers, self.why_not_up = False, ""
         self._look_for_several(servers)
-        if self._by_requests and not self._is_open and (addresses := open_addresses(places)):
+        if self._by_requests and not self._is_open and (addresses := open_addresses(listeners)):
             self._is_open = True
             log.warning(OPEN_ADDRESS, address=min(addresses), hint=LOOPBACK_ONLY)
-        self._servers, self._listeners, self.is_proxied = servers, places, bool(behind)
+        self._servers, self._listeners, self.is_proxied = servers, listeners, bool(behind)
         self._up_at = time.clock_gettime(time.CLOCK_BOOTTIME)
 
     def _look_for_several(self, servers: Sequence[int]) -> None:
@@ -463,9 +463,9 @@ class ChildService:
             hint = "it may only be slow; if that lasts, " + ("see what it waits for" if knows_port else TELL_PORT)
             log.warning("nobody listens on the service's port yet", port=self._port, hint=hint)
 
-    async def _elsewhere(self, places: Listeners) -> str:
+    async def _elsewhere(self, listeners: Listeners) -> str:
         """Name where its processes listen, if it can't be reached at its own address; the port may be the right one."""
-        seen = set().union(*places.values()) - {UNSEEN}
+        seen = set().union(*listeners.values()) - {UNSEEN}
         if self._port in {port for _, port in seen} and await listens(self._host, self._port) is not False:
             return ""
         return ", ".join(join_address(*place) for place in sorted(seen))
