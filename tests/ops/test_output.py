@@ -107,6 +107,14 @@ def test_sidecar_lines_are_made_readable_and_others_left_alone(line: bytes, show
     assert readable(line) == shown
 
 
+def test_the_last_words_are_those_of_one_attempt() -> None:
+    words, told = LastWords(), []
+    for attempt in range(1, 5):
+        words.take(b"start %d" % attempt)
+        told = words.take(json.dumps({"event": NOT_UP, "room": "", "attempt": attempt, "why": "", "hint": ""}).encode())
+    assert told[1:] == ["  start 4"]
+
+
 def test_a_service_that_does_not_come_up_is_told_of_with_its_last_words() -> None:
     def failed(attempt: int) -> bytes:
         fields = {"event": NOT_UP, "room": "replica", "attempt": attempt, "why": "it ended", "hint": "look"}

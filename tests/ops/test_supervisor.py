@@ -324,6 +324,14 @@ def test_a_service_that_does_not_come_up_is_named_with_its_last_words(start: Cal
     assert 'Could not import module "main"' in "".join(lines[named + 1 : named + 6])
 
 
+def test_a_first_run_ends_if_its_service_never_comes_up(start: Callable[..., Running]) -> None:
+    run = start(command=[sys.executable, "-S", "-c", "raise SystemExit(7)"])
+    assert run.process.wait(60) == 1
+    last = run.log.read_text().splitlines()[-1]
+    assert last.startswith("error: the service did not come up in 5 starts: it ended with exit code 7 - its last lines")
+    start().wait(all_in("ready"))
+
+
 def test_a_second_run_is_refused(start: Callable[..., Running]) -> None:
     first = start("--replicas", "1")
     first.wait(all_in("ready"))

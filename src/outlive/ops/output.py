@@ -125,12 +125,13 @@ class LastWords:
         fields = _fields(line)
         match fields:
             case {"event": event, "attempt": int(attempt), "why": why, "hint": hint} if event == NOT_UP:
-                return [f"{NOT_UP}: {why} - {hint}", *self._last()] if attempt.bit_count() == 1 else []
+                last = self._take_last()  # also if they are not told, or they would pass for the next attempt's
+                return [f"{NOT_UP}: {why} - {hint}", *last] if attempt.bit_count() == 1 else []
         if not fields:
             self._lines.append(line)
         return []
 
-    def _last(self) -> list[str]:
+    def _take_last(self) -> list[str]:
         lines = [*self._lines]
         self._lines.clear()
         last = [*filter(_ERROR.match, lines[:-LAST_WORDS])][-1:] + lines[-LAST_WORDS:]

@@ -47,6 +47,8 @@ from outlive.strict_toml import dump, refuse_other_than_text
 
 FAILURES_NAMED = 3
 """After so many in a row, the status names a sidecar."""
+FIRST_STARTS_MAX = 5
+"""A run with an empty log ends once its service has failed to come up so often, at every replica."""
 SOON_OUTDATED = {
     *("progress", "why_rebuilt", "undecided", "long_open"),
     *("writes_refused", "answers_all_reads", "dead_letters", "blocking_letters"),
@@ -131,6 +133,8 @@ class Supervisor:
         self._stop = asyncio.Event()
         self._stop_now = asyncio.Event()
         self._warned_of_stop = False
+        self._was_ready = False
+        self._failure: OutliveError | None = None
 
     def _admit(
         self, cluster: ClusterInfo, version: Version, draft: Path, plan: PortPlan, *, keep_log: bool
@@ -176,7 +180,7 @@ class Supervisor:
         return {one.replica: replace(one, app=replace(one.app, template=str(draft))) for one in configs}
 
     async def run(self) -> int:
-        """Run until stopped; returns the exit code."""
+        """Run until stopped; returns the exit code. Raises OutliveError if a first service never comes up."""
         server = HttpServer(Control(self))
         self._shared_port.setblocking(False)  # see `config.shared_queue`
         self._shared_port.listen(limits.WAITING_CLIENTS_MAX)
@@ -202,6 +206,8 @@ class Supervisor:
             server.close()
             self._directory.release()
             self._clients.close()
+        if self._failure is not None:
+            raise self._failure
         return code
 
     def stop(self) -> None:
@@ -365,6 +371,7 @@ class Supervisor:
                 if not self._stop.is_set():
                     await self._clients.look(ready=any(row["state"] == "ready" for row in self.rows()))
                 self._record_news()
+                self._stop_if_hopeless()
                 for then in waiting:
                     then()
                 with contextlib.suppress(TimeoutError):
@@ -372,6 +379,15 @@ class Supervisor:
                         await self._asked.wait()
         finally:
             pool.shutdown(wait=False, cancel_futures=True)
+
+    def _stop_if_hopeless(self) -> None:
+        """Each copy has its own copy of the code, so no mend reaches this run. One that has data goes on trying."""
+        rows = self.rows()
+        self._was_ready |= any(row["state"] == "ready" for row in rows)
+        if not (self._was_ready or self._stop.is_set()) and all(map(_fails_from_the_start, rows)):
+            why, _, hint = rows[0]["why_not_up"].partition(" - ")
+            self._failure = OutliveError(f"the service did not come up in {FIRST_STARTS_MAX} starts: {why}", hint)
+            self._stop.set()
 
     def _record_news(self) -> None:
         """Write down what the next run has to know."""
@@ -412,6 +428,11 @@ class Supervisor:
             # `outlive stop` goes by this, and must not lose its guard because the machine is busy.
             kept = {"snapshots_suspected": self._told.get(name, {}).get("snapshots_suspected", False)}
             self._told[name] = kept | {"state": silent if self._heard.get(name) == child.pid else "starting"}
+
+
+def _fails_from_the_start(row: dict[str, Any]) -> bool:
+    has_data = row["applied"] or row["lag"] or row.get("confirmed")
+    return bool(row.get("why_not_up")) and row["restarts"] >= FIRST_STARTS_MAX and not has_data
 
 
 def _may_have_migrated(row: dict[str, Any]) -> bool:
