@@ -2,11 +2,12 @@
 
 from pathlib import Path
 
+import pytest
 from tests.replica import alone
 from tests.replica.copies import Copy, Mesh
 from tests.storage.made import CLUSTER, made
 
-from outlive.ops.progress import Progress, Work, obstacle, work_of
+from outlive.ops.progress import SAMPLES, Progress, Work, obstacle, work_of
 from outlive.storage.snapshots import SnapshotStore
 
 
@@ -21,6 +22,22 @@ def lines(*samples: Work | None) -> list[str]:
 def test_a_replay_tells_its_rate_and_the_time_left() -> None:
     samples = (work_of(None, applied, 9000 - applied) for applied in (0, 1000, 9000))
     assert lines(*samples) == ["", "replays the log: 1,000.0 commands/s, 8,000 commands left, about 8 s", ""]
+
+
+def test_the_time_left_allows_for_new_commands() -> None:
+    assert lines(work_of(None, 0, 900), work_of(None, 100, 890))[-1].endswith("890 commands left, about 89 s")
+
+
+@pytest.mark.parametrize(("executed", "ordered", "falls_behind"), [(30, 60, True), (60, 30, False), (0, 0, False)])
+def test_a_replay_that_is_slower_than_the_writes_is_told_of(executed: int, ordered: int, falls_behind: bool) -> None:
+    seconds = range(SAMPLES + 1)
+    samples = (work_of(None, executed * second, 900 + (ordered - executed) * second) for second in seconds)
+    progress, told = Progress(samples.__next__), []
+    for second in seconds:
+        progress.sample(second)
+        told.append(progress.falls_behind)
+    assert told == [False] * SAMPLES + [falls_behind], "a burst of a second or two is no reason to warn"
+    assert progress.line.endswith("new ones come at least as fast") == falls_behind
 
 
 def test_work_that_starts_over_or_stands_still_promises_no_time() -> None:

@@ -363,6 +363,11 @@ def test_a_failure_that_a_replay_has_left_out_is_named() -> None:
     assert line.startswith("a replay at r2 left out command 7")
 
 
+def test_a_copy_that_does_not_keep_up_is_named() -> None:
+    (line,) = view.doubts([READY, READY | {"name": "r3", "state": "lagging", "falls_behind": True}])
+    assert line.startswith("r3 does not keep up with the writes")
+
+
 def test_a_crash_loop_shows_while_the_copy_is_ready_in_between() -> None:
     (line,) = view.doubts([READY, READY | {"name": "r2", "keeps_restarting": True}])
     assert "the service at r2 keeps being restarted" in line

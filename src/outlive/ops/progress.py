@@ -20,6 +20,7 @@ SAMPLE_SECONDS = 1.0
 SAMPLES = 5
 """The rate is measured over so many, and one of so many is logged."""
 MIB = 1024 * 1024
+REPLAY = "replays the log"
 
 
 class Work(NamedTuple):
@@ -47,7 +48,7 @@ def work_of(
             expected = max((snapshot.size for snapshot in transfer.store.held), default=0)
             # Less than a MiB counts as not known: two looks may have seen two small snapshots, and their rate is none.
             return Work("takes a snapshot", "MiB", written / MIB, max(0, expected - written) // MIB)
-    return Work("replays the log", "commands", applied, behind, waits_for) if behind else None
+    return Work(REPLAY, "commands", applied, behind, waits_for) if behind else None
 
 
 def obstacle(applier: Applier, lane: Upstream) -> str:
@@ -66,6 +67,8 @@ class Progress:
     def __init__(self, look: Callable[[], Work | None]) -> None:
         self.line = ""
         """Empty unless the same work was seen twice in a row."""
+        self.falls_behind = False
+        """For all of the samples, a replay has gone on, and new commands came at least as fast."""
         self._look = look
         self._samples: deque[tuple[float, Work]] = deque(maxlen=SAMPLES)
 
@@ -80,19 +83,24 @@ class Progress:
 
     def sample(self, now: float) -> None:
         """Look once."""
-        work, self.line = self._look(), ""
+        work, self.line, self.falls_behind = self._look(), "", False
         if work is None or any(old.what != work.what or old.done > work.done for _, old in self._samples):
             self._samples.clear()
         if work is not None:
             if self._samples:
                 then, first = self._samples[0]
-                self.line = _line(work, (work.done - first.done) / (now - then))
+                rate = (work.done - first.done) / (now - then)
+                gain = (first.left - work.left) / (now - then) if work.what == REPLAY else rate  # the log grows
+                self.line = _line(work, rate, gain)
+                self.falls_behind = len(self._samples) == SAMPLES and gain <= 0 < rate and not work.waits_for
             self._samples.append((now, work))
 
 
-def _line(work: Work, rate: float) -> str:
+def _line(work: Work, rate: float, gain: float) -> str:
     left = f", {math.ceil(work.left):,} {work.unit} left" if work.left else ""
     if work.waits_for:
         return f"{work.what}: {work.waits_for}{left}"
-    time = f", about {work.left / rate:,.0f} s" if work.left and rate else ""
+    time = ""
+    if work.left and rate:
+        time = f", about {work.left / gain:,.0f} s" if gain > 0 else ", and new ones come at least as fast"
     return f"{work.what}: {rate:,.1f} {work.unit}/s{left}{time}"

@@ -219,6 +219,7 @@ class Sidecar:
             "learners": [f"r{member}" for member in self.ordering.membership.learners],
             "unreached": self._unreached(),
             "progress": self._progress.line if self._way.work() else "",  # it may have ended since the last sample
+            "falls_behind": self._progress.falls_behind,
             "storage": config.storage,
             "client_url": f"http://{config.client}",
             "admin_url": f"http://{config.admin}",

@@ -50,7 +50,7 @@ FAILURES_NAMED = 3
 FIRST_STARTS_MAX = 5
 """A run with an empty log ends once its service has failed to come up so often, at every replica."""
 SOON_OUTDATED = {
-    *("progress", "why_rebuilt", "undecided", "long_open"),
+    *("progress", "falls_behind", "why_rebuilt", "undecided", "long_open"),
     *("writes_refused", "answers_all_reads", "dead_letters", "blocking_letters"),
 }
 """What a paused replica last said of these is dropped. Its work stands still, and the others go on without it."""

@@ -101,6 +101,10 @@ LONG_OPEN = (
     "writes wait for command %d, since no majority has given one answer to it yet - that passes if services are only"
     " starting; if the replicas can't settle it, `outlive deadletter list` will have it"
 )
+FALLS_BEHIND = (
+    "%s does not keep up with the writes: if another replica fails, they wait until it has caught up"
+    " - send fewer writes for a while, or give it a faster machine"
+)
 RESTARTS = "restarts of the service (%s), after a fault or for a peer's snapshot: `outlive logs` says which"
 NO_DRILL = "no replica has finished a restore drill since its last start: one begins within five new snapshots"
 NOBODY_RESTORED = (
@@ -304,6 +308,7 @@ def doubts(rows: Sequence[Row]) -> list[str]:
         lines.append(f"{name} keeps ending: `outlive logs {name}` says why")
     for name in (row["name"] for row in rows if row.get("keeps_restarting") and not row.get("why_not_up")):
         lines.append(f"the service at {name} keeps being restarted: `outlive logs {name}` says why")
+    lines += [FALLS_BEHIND % row["name"] for row in rows if row.get("falls_behind")]
     failing = dict.fromkeys(filter(None, (row.get("may_be_lost") for row in rows)))
     lines += [f"a write may be lost: {what}" for what in failing]
     lines += [
