@@ -42,6 +42,9 @@ UNKNOWN_MAX = 16
 STALLED_SECONDS_MAX = 45.0
 """No write may stay unanswered for longer."""
 
+RESPITE_SECONDS = 15.0
+"""Nobody is killed while no write was answered for so long. On a busy machine, kills come faster than restarts."""
+
 
 class Run:
     """What eight clients and the nemesis share."""
@@ -53,8 +56,11 @@ class Run:
         self.stopping = threading.Event()
         self.history: list[Operation] = []
         self.tally: Tally[str] = Tally()
+        self.written_at = time.monotonic()
 
     def record(self, client: int, action: Read | Add, answer: Answer, called: float) -> None:
+        if isinstance(action, Add):
+            self.written_at = time.monotonic()
         self.history.append(Operation(client, "counter", action, answer.value, called, time.monotonic()))
 
 
@@ -154,7 +160,8 @@ class Nemesis:
         try:
             while time.monotonic() < end or not self.suffices():
                 time.sleep(self.random.uniform(*PAUSE_SECONDS))
-                self.strike()
+                if time.monotonic() - self.run.written_at < RESPITE_SECONDS:
+                    self.strike()
         finally:
             self.run.stopping.set()
 

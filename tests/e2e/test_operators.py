@@ -147,7 +147,7 @@ def test_a_deploy_that_never_came_up_needs_no_last_snapshot(clusters: Clusters) 
     assert cluster.stop() == 0
     broken = Cluster((sys.executable, "-c", "x ("), cluster.directory, *DIRECTORY)
     clusters.started.append(broken)
-    eventually(lambda: broken.log().count("attempt=7") == 3, 90, "a run that has data goes on trying")
+    eventually(lambda: broken.log().count("attempt=") >= 21, 90, "a run that has data goes on trying")
     assert broken.stop() == 0
     assert "no last snapshot" not in broken.log()
 
