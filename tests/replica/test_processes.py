@@ -9,7 +9,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from tests.replica.parts import free_address
+from tests.replica.parts import free_address, until
 from tests.replica.test_service import LISTEN, nothing
 
 from outlive.replica import processes
@@ -118,6 +118,24 @@ def test_orphans_that_ended_do_not_pile_up(tmp_path: Path) -> None:
         family.kill()
         left = {child.pid for child in psutil.Process().children() if child not in before}
         assert left == {service.pid, hook.pid}, "their starter has to learn how they ended"
+
+
+async def test_jobs_that_a_living_service_has_detached_do_not_stay_as_zombies(tmp_path: Path) -> None:
+    family, address = Family(tmp_path.name), free_address()
+    script = 'for _ in 1 2 3; do (sleep 60 &); done; exec "$0" -m http.server "$1" -b 127.0.0.1'
+    command = "sh", "-c", script, sys.executable, address.rpartition(":")[2]
+    before = {*psutil.Process().children()}
+    service = ChildService(command, os.environ, address, family.enter, Place(), family, by_requests=True)
+    try:
+        await service.start_fresh()
+        for job in {*psutil.Process().children()} - before - {psutil.Process(service.pid)}:
+            job.kill()
+        watching = asyncio.create_task(service.wait_ended())
+        await until(lambda: {child.pid for child in {*psutil.Process().children()} - before} == {service.pid})
+        assert not watching.done()
+        watching.cancel()
+    finally:
+        await service.close()
 
 
 def test_one_who_comes_later_finds_them_too(tmp_path: Path) -> None:

@@ -148,8 +148,9 @@ def driver(config: SidecarConfig) -> StateDriver | None:
     """How the service's state is taken and put back; None if it is not."""
     snapshot, app = config.snapshot, config.app
     if config.state == "directory":
-        assert app.state_dir is not None, "refused with the settings"
-        return DirectoryDriver(Path(app.state_dir), place_of(config).strays, app.start_seconds)
+        place = place_of(config)
+        assert place.state_dir is not None, "refused with the settings"
+        return DirectoryDriver(place.state_dir, place.strays, app.start_seconds)
     if snapshot.driver == "http":
         return HttpDriver(app.address, snapshot.get, snapshot.put, app.start_seconds)
     if snapshot.driver == "command":
@@ -169,7 +170,7 @@ def _environment(config: SidecarConfig) -> dict[str, str]:
 def agreed_environment(config: SidecarConfig) -> dict[str, str]:
     """What a service is told; whatever could make copies differ by their surroundings is fixed."""
     host, port = split_address(config.app.address)
-    own = {} if config.app.state_dir is None else {"OUTLIVE_STATE_DIR": os.path.abspath(config.app.state_dir)}
+    own = {"OUTLIVE_STATE_DIR": str(state_dir)} if (state_dir := place_of(config).state_dir) else {}
     return {
         "HOST": host,
         "PORT": str(port),

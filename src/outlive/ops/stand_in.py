@@ -8,8 +8,10 @@ It finds the stand-in's settings in HOME, and leaves a report there. What it fin
     read-back     a snapshot, and what the service gave back after it was restored from that
     cross-check   all snapshots of a replica that does not run; it reads that replica's own log
 
-For a drill at r1, `work` is `r1/data/drill/work`. So `work.parents[1]` holds the replica's log. In a run or on a host,
-`work.parents[2]` holds the living copy's `app` and `place`.
+For a drill at r1, HOME is `r1/data/drill`, so its parent holds the replica's log. Two processes take part:
+
+    the sidecar   `replica.drill` decides when, and lays out the work; `ops.drill` writes the settings, and starts:
+    this one      puts a `replica.stand_in.StandIn` together, and has `replica.drill_verdict` judge it
 """
 
 import asyncio
@@ -102,14 +104,19 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path, living: Sequ
         return await _read_back(stand_in, given[0], config, work, directories)
     if job == "cross-check":
         stand_in.on_start = lambda: _count_start(work.with_name(STARTS))
-        replica = Stopped(work.parents[1], compose.identity(config))
+        replica = Stopped(_data_dir(work), compose.identity(config))
         return await _cross_checked(stand_in, given, replica, config)
     end, start = given  # newest first
     entries = copied_log(work)
     data = itertools.chain(start.service(), end.service(), (entry.batch.payload for entry in entries))
-    if config.app.home is None and (path := living_path(work.parents[2], data, directories)):
+    if config.app.home is None and (path := living_path(_data_dir(work).parent, data, directories)):
         return DrillReport("failed", LEADS_TO_LIVING % path)
     return await carry_out(stand_in, start, end, entries, copied_errors(work))
+
+
+def _data_dir(work: Path) -> Path:
+    """Return that of the living replica."""
+    return work.parents[1]
 
 
 def _allow_more_time(config: SidecarConfig, job: Job) -> SidecarConfig:
@@ -135,7 +142,7 @@ async def _read_back(
         return not_taken_back(lost[0], more=lost[1:])
     report = DrillReport("failed", f"a start from a snapshot {what_happens(lost)}", lost[0])  # it may be a migration
     if config.state == "contract" or (
-        config.app.home is None and living_path(work.parents[2], given.service(), directories)
+        config.app.home is None and living_path(_data_dir(work).parent, given.service(), directories)
     ):
         return report  # a second copy might write into the living one's files
     return await check_migration(stand_in, given, back, report, comeback_seconds(config))

@@ -56,7 +56,11 @@ class Processes(Protocol):
         ...
 
     def pids(self) -> list[int]:
-        """Return who they are. Blocks for some milliseconds."""
+        """Return who they are, and `reap_orphans`. Blocks for some milliseconds."""
+        ...
+
+    def reap_orphans(self) -> None:
+        """Have those disappear that have ended as children of this process, and that nobody here waits for."""
         ...
 
     def started(self) -> list[int]:
@@ -140,6 +144,9 @@ class ControlGroup:
 
     started = pids
 
+    def reap_orphans(self) -> None:
+        """Do nothing: this process adopts none."""
+
     def kill(self) -> None:
         """Kill the group."""
         os.write(self._kill, b"1")
@@ -187,7 +194,7 @@ class Family:
     def pids(self) -> list[int]:
         """Return all who bear the mark, and their descendants."""
         marked = [pid for pid in psutil.pids() if self._is_marked(pid)]
-        self._bury_orphans()
+        self.reap_orphans()
         return sorted({*marked, *_descendants(marked)})
 
     def started(self) -> list[int]:
@@ -226,7 +233,7 @@ class Family:
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGCONT)
 
-    def _bury_orphans(self) -> None:
+    def reap_orphans(self) -> None:
         """Ask how orphans have ended, as nobody else will: the dead would become ever more, and each stop slower."""
         for pid in _children(os.getpid()):
             with contextlib.suppress(OSError):

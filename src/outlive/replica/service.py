@@ -302,12 +302,13 @@ class ChildService:
     async def wait_ended(self) -> None:
         """Return once the process has died, or another that held the service's socket, or that socket is closed.
 
-        Looks for workers meanwhile.
+        Looks for workers meanwhile, and reaps orphans.
         """
         lives, seen = self._lives, deque[set[int | str]](maxlen=2)
         while self._by_requests and self._process is not None and not lives.ended.is_set():
             with contextlib.suppress(OSError):  # descriptors may have run out: the next look tries again
                 lives.end_if_socket_lost()
+                self._processes.reap_orphans()
                 if self.watches_late_workers:
                     seen.append(await self._watch_late_workers(lives, seen))
             with contextlib.suppress(TimeoutError):

@@ -24,6 +24,9 @@ class Processes:
 
     started = pids
 
+    def reap_orphans(self) -> None:
+        """Do nothing: programs have no children."""
+
     def kill(self) -> None:
         """End all."""
         for program in self._programs:
