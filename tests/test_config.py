@@ -270,11 +270,11 @@ def test_a_protocol_is_chosen_by_name() -> None:
 
 
 @pytest.mark.parametrize("path", ["/items/:id", "/items/{id}/views", "/items/<int:id>"])
-def test_a_route_in_a_frameworks_own_words_warns(path: str) -> None:
-    """It matches nothing, and the reads that it was meant to order would part the copies."""
-    (warning,) = load_run({"routes": [{"path": path, "mode": "ordered"}]}).warnings
-    assert path in warning
-    assert not load_run({"routes": [{"path": "/items/*:publish", "mode": "ordered"}]}).warnings
+def test_a_route_in_a_frameworks_own_words_is_refused_before_anything_starts(path: str) -> None:
+    """A run would leave it in its replicas' settings, where the next cross-check needs sound ones."""
+    (problem,) = refusal(f'[[routes]]\npath = "{path}"\nmode = "ordered"\n')
+    assert "which would be taken literally - outlive.toml:1 - write * for a parameter" in problem
+    assert not load_run({"routes": [{"path": "/items/*:undelete", "mode": "ordered"}]}, Path(os.devnull)).warnings
 
 
 @pytest.mark.parametrize(("count", "warned"), [(1, False), (2, True), (3, False), (4, True)])

@@ -350,8 +350,9 @@ def load_run(flags: Mapping[str, object], file: Path | None = None) -> Settings:
     refuse(check.problems + _overlapping_ports(found) + _unsafe_pipeline(found) + _unordered(found))
     run = msgspec.convert(nested(found), RunConfig)
     refuse(_snapshot_contradictions(run.state, run.snapshot, found["snapshot.driver"].origin))
+    refuse(_bad_routes(run.routes, found["routes"].origin))
     refuse([] if run.files else _ordered_ready(run.ready, run.routes, found["ready"].origin))
-    return Settings(run, found, (*warnings, *voters_warning(run.replicas), *_route_warnings(run.routes)))
+    return Settings(run, found, (*warnings, *voters_warning(run.replicas)))
 
 
 def load_sidecar(file: Path) -> SidecarConfig:
@@ -360,6 +361,7 @@ def load_sidecar(file: Path) -> SidecarConfig:
     found = _file_layer(check, file, required=True)
     refuse(check.problems)
     config = msgspec.convert(nested(found), SidecarConfig)
+    refuse(_bad_routes(config.routes, str(file)))
     refuse(_contradictions(config, str(file)))
     return config
 
@@ -374,12 +376,6 @@ def route_policy(routes: Iterable[RouteConfig]) -> policy.RoutePolicy:
     """Return what decides how each request is served."""
     each = (policy.Route(one.path, policy.Mode(one.mode), tuple(one.methods), one.key_required) for one in routes)
     return policy.RoutePolicy([*each])
-
-
-def _route_warnings(routes: Iterable[RouteConfig]) -> list[str]:
-    """A parameter as a framework writes it is taken literally, and so matches nothing."""
-    named = (route.path for route in routes if re.search(r"/[:{<]\w", route.path))
-    return [f"{path} is a glob, and has no parameters - routes - write * for a segment" for path in named]
 
 
 def voters_warning(count: int) -> tuple[str, ...]:
@@ -538,6 +534,14 @@ def _snapshot_contradictions(state: str, snapshot: SnapshotConfig, where: str) -
     if snapshot.driver == "command" and not (snapshot.capture and snapshot.restore):
         problems.append(f"snapshot.driver is command - {where} - give both snapshot.capture and snapshot.restore")
     return problems
+
+
+def _bad_routes(routes: Iterable[RouteConfig], where: str) -> list[str]:
+    try:
+        route_policy(routes)
+    except Misuse as error:
+        return [f"{error.what} - {where} - {error.hint}"]
+    return []
 
 
 def _ordered_ready(ready: str, routes: Iterable[RouteConfig], where: str) -> list[str]:
