@@ -333,10 +333,10 @@ class ConfigRefused(Misuse):
         self.problems = tuple(problems)
 
 
-def load_run(flags: Mapping[str, object], file: Path | None = None) -> Settings:
+def load_run(flags: Mapping[str, object], file: Path | None = None, *, strict: bool = True) -> Settings:
     """Merge all layers. `flags` holds the options given, by key; `file` must exist, outlive.toml here need not.
 
-    Raises ConfigRefused with every problem found in any layer.
+    Raises ConfigRefused with every problem found in any layer. Unless `strict`, what can't be read is left out.
     """
     check = Check(RunConfig)
     found = defaults(RunConfig())
@@ -347,11 +347,12 @@ def load_run(flags: Mapping[str, object], file: Path | None = None) -> Settings:
     found |= variables
     given = {key: value for key, value in flags.items() if value is not None}
     found |= check.table(given, lambda path: "flag --" + str(path[0]).replace("_", "-"))
-    refuse(check.problems + _overlapping_ports(found) + _unsafe_pipeline(found) + _unordered(found))
     run = msgspec.convert(nested(found), RunConfig)
-    refuse(_snapshot_contradictions(run.state, run.snapshot, found["snapshot.driver"].origin))
-    refuse(_bad_routes(run.routes, found["routes"].origin))
-    refuse([] if run.files else _ordered_ready(run.ready, run.routes, found["ready"].origin))
+    if strict:
+        refuse(check.problems + _overlapping_ports(found) + _unsafe_pipeline(found) + _unordered(found))
+        refuse(_snapshot_contradictions(run.state, run.snapshot, found["snapshot.driver"].origin))
+        refuse(_bad_routes(run.routes, found["routes"].origin))
+        refuse([] if run.files else _ordered_ready(run.ready, run.routes, found["ready"].origin))
     return Settings(run, found, (*warnings, *voters_warning(run.replicas)))
 
 

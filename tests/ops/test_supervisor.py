@@ -17,6 +17,7 @@ import psutil
 import pytest
 from tests.e2e.harness import eventually
 from tests.e2e.test_drill import STORED
+from tests.ops.conftest import Outlive
 from tests.ops.running import SERVICE, START_SECONDS_MAX, Running, all_in
 
 from outlive.config import RouteConfig, RunConfig, SnapshotConfig, load_sidecar
@@ -330,6 +331,18 @@ def test_a_first_run_ends_if_its_service_never_comes_up(start: Callable[..., Run
     last = run.log.read_text().splitlines()[-1]
     assert last.startswith("error: the service did not come up in 5 starts: it ended with exit code 7 - its last lines")
     start().wait(all_in("ready"))
+
+
+def test_a_mistake_in_the_settings_keeps_nobody_from_a_run_that_goes_on(
+    start: Callable[..., Running], outlive: Outlive, tmp_path: Path
+) -> None:
+    run = start("--replicas", "1")
+    run.wait(all_in("ready"))
+    Path("outlive.toml").write_text(f'prot = 1\ndata_dir = "{tmp_path / "d"}"\n')
+    for verb in ("status", "stop"):
+        done = outlive(verb)
+        assert (done.code, "warning: the next run would be refused: unknown key prot" in done.err) == (0, True)
+    assert outlive("status").err.startswith("error: unknown key prot")
 
 
 def test_a_second_run_is_refused(start: Callable[..., Running]) -> None:

@@ -88,24 +88,6 @@ async def test_the_type_of_an_error_page_is_not_taken(service: TinyService, stat
     assert (service.got[-1].fields["content-type"], service.got[-1].body) == (media_type, state)
 
 
-async def test_a_restore_waits_for_a_service_that_still_loads(service: TinyService) -> None:
-    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
-        writer.write(http(b"", 503 if len(service.got) < 4 else 200))
-
-    service.answer = respond
-    await asyncio.to_thread(restore, HttpDriver(service.address, "/", "/"), b"{}")
-    assert [request.line[:3] for request in service.got] == ["GET"] * 4 + ["PUT"]
-
-
-async def test_one_that_loads_for_long_needs_a_ready_path(
-    service: TinyService, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(limits, "WARM_UP_SECONDS", 0.1)
-    service.answer = raw(http(b"", 503))
-    with pytest.raises(Misbehaviour, match=r"PUT / is answered with 503 - .* --ready"):
-        await asyncio.to_thread(restore, HttpDriver(service.address, "/", "/"), b"{}")
-
-
 async def test_an_empty_service_may_hang_up_when_it_is_asked_for_its_state(service: TinyService) -> None:
     async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
         await (hang_up if request.line.startswith("GET") else raw(http(b"")))(request, writer)

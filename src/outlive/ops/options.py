@@ -58,10 +58,21 @@ def settings(flags: dict[str, Any], file: Path | None) -> config.Settings:
 
 
 def run_directory(data_dir: Path | None, file: Path | None = None) -> RunDirectory:
-    """The directory of the run that is meant: as given, or this project's."""
-    if data_dir is None:
-        return RunDirectory(config.data_directory(config.load_run({}, file).run))
-    return RunDirectory(data_dir.absolute())
+    """The directory of the run that is meant: as given, or this project's.
+
+    A mistake that was made in the settings since its start must not keep anybody from looking at it, or stopping it.
+    """
+    if data_dir is not None:
+        return RunDirectory(data_dir.absolute())
+    found = RunDirectory(config.data_directory(config.load_run({}, file, strict=False).run))
+    try:
+        config.load_run({}, file)
+    except config.ConfigRefused as error:
+        if file is not None or not found.is_held():
+            raise
+        for problem in error.problems:
+            print(f"warning: the next run would be refused: {problem}", file=sys.stderr)
+    return found
 
 
 class Listener(NamedTuple):
@@ -84,7 +95,7 @@ def sidecar_listener(
         return Listener(admin.rstrip("/"), tool_context(TlsFiles.of(tls, "admin")) if tls else None)
     if tls is not None:
         raise Misuse("--tls goes with --admin - command line", "leave it out, or give --admin URL")
-    if data_dir is not None or not (run := config.load_run({}, file).run).host.name:
+    if data_dir is not None or not (run := config.load_run({}, file, strict=file is not None).run).host.name:
         return None
     address = join_address("localhost" if is_unspecified(run.host.listen) else run.host.listen, run.admin_port)
     if not run.host.admin_has_tls:

@@ -36,7 +36,6 @@ from outlive.replica.processes import MARK, Processes
 
 NO_ROUTE_HINT = "add a GET that gives out all state, and a PUT that takes it back: see docs/new-version.md"
 SLOW_RESTORE_HINT = "if the restore needs more time, raise start_seconds above that"
-LOADING_HINT = "if the service is still loading then, give it a --ready path"
 RESTORE_SECONDS = 60.0
 """The least time that a restore gets. Unlike the limits of a capture, it is the same for a stand-in. Otherwise the log
 would be cut at a snapshot that no living copy can restore."""
@@ -162,7 +161,7 @@ class HttpDriver:
         """Send the state to the service. That may be silent for all of the time, as while it parses a large one."""
         first = next(pieces, b"")
         guess = "application/json" if first.startswith((b"{", b"[")) else "application/octet-stream"
-        fields = {"Content-Length": str(size), "Content-Type": self._media_type_once_loaded() or guess}
+        fields = {"Content-Length": str(size), "Content-Type": self._media_type() or guess}
         with self._exchange("PUT", self._put, self._restore_seconds) as connection:
             deadline = Deadline(self._restore_seconds)
             try:
@@ -170,29 +169,15 @@ class HttpDriver:
             except ConnectionError:  # a service may refuse a large body without reading it
                 if (response := connection.getresponse()).status // 100 == 2:
                     raise
-                raise self._refusal(response.status) from None
+                raise Misbehaviour(f"PUT {self._put} is answered with {response.status}") from None
             response = connection.getresponse()
             deadline.check()
             _discard_body(response, deadline)
             if response.status // 100 != 2:
-                raise self._refusal(response.status)
+                raise Misbehaviour(f"PUT {self._put} is answered with {response.status}")
 
-    def _refusal(self, status: int) -> Misbehaviour:
-        hint = LOADING_HINT if status == http.HTTPStatus.SERVICE_UNAVAILABLE else ""
-        return Misbehaviour(f"PUT {self._put} is answered with {status}", hint)
-
-    def _media_type_once_loaded(self) -> str:
-        """A service that has just started may say 503. Its restore would fail, and the next start would load again."""
-        loaded_by = time.monotonic() + limits.WARM_UP_SECONDS
-        while (media_type := self._media_type()) is None and time.monotonic() < loaded_by:
-            time.sleep(limits.SWEEP_SECONDS)
-        return media_type or ""
-
-    def _media_type(self) -> str | None:
-        """Return the type that the service gives its state, if it has one: many frameworks read no body of another.
-
-        None if it says 503.
-        """
+    def _media_type(self) -> str:
+        """Return the type that the service gives its state, if it has one: many frameworks read no body of another."""
         try:
             with self._exchange("GET", self._get, TYPE_SECONDS) as connection:
                 connection.request("GET", self._get)
@@ -200,8 +185,6 @@ class HttpDriver:
                 _discard_body(response, Deadline(self._restore_seconds))  # little: the service is empty
         except Misbehaviour:  # an empty service may fail at that; if it is broken, the PUT will tell
             return ""
-        if response.status == http.HTTPStatus.SERVICE_UNAVAILABLE:
-            return None
         return response.getheader("Content-Type", "") if response.status == http.HTTPStatus.OK else ""
 
     @contextlib.contextmanager
