@@ -3,6 +3,7 @@
 import os
 import signal
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -54,6 +55,7 @@ lock = threading.Lock()
 
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
+        time.sleep(0.1 if self.command == "POST" else 0)  # the next read connects before the export does
         self.send_response(200)
         self.send_header("Content-Type", "text/event-stream")
         self.end_headers()
@@ -80,3 +82,36 @@ def test_a_write_is_not_blamed_for_the_lock_of_a_call_that_was_given_up(
         assert client.ask("GET", path).status == 504
     assert (post(cluster, "free"), post(cluster, "locks")) == (201, 201)
     assert f"a {kind} got no answer" in cluster.log()
+
+
+ONE_AT_A_TIME = """
+import os, time
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    server_version, sys_version = "tiny", ""  # under its own name, it would get a new connection for each call
+
+    def answer(self):
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        time.sleep(0.1 if self.command == "POST" else 0)  # the next read connects before the export does
+        self.send_response(200)
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+    do_GET = do_POST = do_PUT = answer
+
+HTTPServer((os.environ["HOST"], int(os.environ["PORT"])), Handler).serve_forever()
+"""
+
+
+def test_steady_reads_hold_no_export_up_at_a_server_of_one_connection(clusters: Clusters, tmp_path: Path) -> None:
+    settings = tmp_path / "outlive.toml"
+    settings.write_text('[snapshot]\ndriver = "http"\nentries = 1\n[[routes]]\npath = "/old"\nmode = "stale"\n')
+    cluster = clusters.start((sys.executable, "-c", ONE_AT_A_TIME), "--replicas", "1", "-f", str(settings))
+    with Client(cluster.urls()[0]) as writer, Client(cluster.urls()[0]) as reader, ThreadPoolExecutor() as pool:
+        assert reader.ask("GET", "/old").status == 200
+        written = pool.submit(writer.ask, "POST", "/")
+        eventually(lambda: reader.ask("GET", "/old") and "index=1" in cluster.log(), 30, "it is taken, or fails", 0.01)
+        assert written.result().status == 200
+    assert "checkpoint failed" not in cluster.log()

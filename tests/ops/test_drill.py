@@ -26,7 +26,7 @@ from outlive.ops.rundir import CLUSTER_NAME
 from outlive.ops.stand_in import homes, living_path
 from outlive.replica import processes
 from outlive.replica.difference import Difference
-from outlive.replica.drill import WORK
+from outlive.replica.drill import WORKSPACE
 from outlive.replica.drill_verdict import INCOMPLETE, DrillReport
 from outlive.replica.drivers import RESTORE_SECONDS, SLOW_RESTORE_HINT, DirectoryDriver
 from outlive.storage.snapshots import SnapshotStore
@@ -216,7 +216,7 @@ def test_a_contract_service_is_drilled_once_it_is_seen_to_use_its_own_directory(
 def given(living: SidecarConfig) -> Path:
     """Lay out a drill of the notes from 2 of them to 5, of which the living copy has another one; return its home."""
     home = Path(living.data_dir) / "drill"
-    store = SnapshotStore(home / WORK, living.cluster)
+    store = SnapshotStore(home / WORKSPACE, living.cluster)
     for notes in (["1", "2"], ["1", "2", "3", "four", "5"]):
         state = json.dumps([{"text": note} for note in notes]).encode()
         made(store, len(notes), state, cluster=living.cluster)
@@ -226,10 +226,10 @@ def given(living: SidecarConfig) -> Path:
 
 def lay_out_log(home: Path) -> None:
     ordering = MemoryOrdering([batch_of(command(number)) for number in range(1, 6)])
-    (home / WORK / "server-errors.json").write_text("{}")
+    (home / WORKSPACE / "server-errors.json").write_text("{}")
     for after in (2, 4):
         part = [entry for entry in ordering.entries(after) if entry.point <= after + 2]
-        (home / WORK / f"{after}.log").write_bytes(msgspec.msgpack.encode(part))
+        (home / WORKSPACE / f"{after}.log").write_bytes(msgspec.msgpack.encode(part))
 
 
 async def test_a_drill_by_a_process_of_its_own(tmp_path: Path) -> None:
@@ -248,7 +248,7 @@ async def test_a_database_that_lives_on_is_equal_to_one_that_was_put_back(tmp_pa
     """No two write-ahead logs have the same bytes: their salt is drawn by chance."""
     living = msgspec.structs.replace(drilled(tmp_path, ROWS), state="directory", snapshot=SnapshotConfig())
     home = Path(living.data_dir) / "drill"
-    live(tmp_path / "app", SnapshotStore(home / WORK, living.cluster))
+    live(tmp_path / "app", SnapshotStore(home / WORKSPACE, living.cluster))
     lay_out_log(home)
     assert await drill.perform(living, home, "drill") == DrillReport("passed")
 
@@ -459,7 +459,7 @@ async def test_the_settings_say_which_paths_lead_into_the_living_copy(tmp_path: 
     app = msgspec.structs.replace(living.app, place=str(tmp_path / "shop"), state_dir=str(tmp_path / "x/shop-state"))
     path = {"shop": app.place, "shop-state": app.state_dir, "app": str(tmp_path / "app")}[named]
     home = Path(living.data_dir) / "drill"
-    store = SnapshotStore(home / WORK, living.cluster)
+    store = SnapshotStore(home / WORKSPACE, living.cluster)
     for index in (2, 5):
         made(store, index, json.dumps([{"text": f"{path}/a"}]).encode(), cluster=living.cluster)
     lay_out_log(home)
@@ -471,7 +471,7 @@ async def test_a_path_into_the_living_copy_may_be_only_in_the_later_snapshot(tmp
     """A stand-in gets that one too, if the states differ."""
     living = drilled(tmp_path, NOTES)
     home = Path(living.data_dir) / "drill"
-    store = SnapshotStore(home / WORK, living.cluster)
+    store = SnapshotStore(home / WORKSPACE, living.cluster)
     for index, text in ((2, "a"), (5, f"{living.app.state_dir}/a")):
         made(store, index, json.dumps([{"text": text}]).encode(), cluster=living.cluster)
     lay_out_log(home)
@@ -501,6 +501,6 @@ async def test_a_state_directory_in_the_working_directory_stays_there(tmp_path: 
     living = msgspec.structs.replace(living, app=app, state="directory", snapshot=SnapshotConfig())
     home = Path(living.data_dir) / "drill"
     (tmp_path / "place").mkdir()
-    live(tmp_path / "place" / "data", SnapshotStore(home / WORK, living.cluster))
+    live(tmp_path / "place" / "data", SnapshotStore(home / WORKSPACE, living.cluster))
     lay_out_log(home)
     assert await drill.perform(living, home, "drill") == DrillReport("passed")

@@ -18,7 +18,7 @@ from outlive.ops.view import doubts
 from outlive.replica import drill
 from outlive.replica.difference import IDS, Difference
 from outlive.replica.download import Downloader
-from outlive.replica.drill import WORK, Drill, DrillStatistics, Parted, Stage, copied_errors, copied_log
+from outlive.replica.drill import WORKSPACE, Drill, DrillStatistics, Parted, Stage, copied_errors, copied_log
 from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.transfer import Transfer
 from outlive.replica.transfer_messages import Offer
@@ -68,9 +68,9 @@ class Drilling:
 
     async def perform(self) -> DrillReport:
         assert not (self.home / "app").exists(), "what a killed drill has left is gone"
-        log = copied_log(self.home / WORK)
-        held = [snapshot.index for snapshot in SnapshotStore(self.home / WORK, "test").held]
-        assert copied_errors(self.home / WORK) == {held[1] + 1: 500, held[0]: 503}
+        log = copied_log(self.home / WORKSPACE)
+        held = [snapshot.index for snapshot in SnapshotStore(self.home / WORKSPACE, "test").held]
+        assert copied_errors(self.home / WORKSPACE) == {held[1] + 1: 500, held[0]: 503}
         self.seen.append((held, log[0].first_index, log[-1].first_index))
         self.meanwhile()
         if isinstance(self.report, Exception):

@@ -295,3 +295,14 @@ async def test_the_hooks_in_the_documents_give_and_take_the_state(service: TinyS
 def test_a_hook_that_is_not_there_is_told_of(tmp_path: Path) -> None:
     with pytest.raises(Misbehaviour, match="can't be started"):
         captured(CommandDriver((str(tmp_path / "none"),), (), {}, processes_of(tmp_path)))
+
+
+@pytest.mark.parametrize(("get", "put", "may_pass"), [(200, 503, True), (503, 415, True), (200, 500, False)])
+async def test_a_service_may_still_be_loading(service: TinyService, get: int, put: int, may_pass: bool) -> None:
+    async def respond(request: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(http(b"", get if request.line.startswith("GET") else put))
+
+    service.answer = respond
+    with pytest.raises(Misbehaviour, match=f"PUT / is answered with {put}") as raised:
+        await asyncio.to_thread(restore, HttpDriver(service.address, "/", "/"), b"{}")
+    assert isinstance(raised.value, drivers.Unavailable) == ("--ready" in raised.value.hint) == may_pass

@@ -64,6 +64,27 @@ async def test_a_killed_service_comes_back_from_the_snapshot_and_the_log_behind_
     assert (copy.keeper.kept, copy.applier.digest, copy.applier.digest_complete) == (kept, digest, True)
 
 
+async def test_a_restore_waits_for_a_service_that_still_loads(copy: Copy) -> None:
+    refused: list[Request] = []
+
+    async def load(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("PUT /snapshot") and len(refused) < 3:
+            refused.append(request)
+            writer.write(http(b"", 503))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer = load
+    copy.run()
+    copy.deliver(*range(1, 16))
+    await copy.has_snapshot(10)
+    await copy.ready(15)
+    await copy.process.kill()
+    await until(lambda: not copy.recovery.ready)
+    await copy.ready(15)
+    assert (len(refused), copy.process.restarts, copy.keeper.bodies()) == (3, 1, bodies(11, 15))
+
+
 async def test_requests_that_end_the_service_are_not_blamed_on_its_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

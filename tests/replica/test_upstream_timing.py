@@ -119,7 +119,7 @@ async def test_steady_reads_keep_no_write_from_a_service_that_serves_one_connect
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server, asyncio.timeout(10):
         lane, pool = (connect(f"127.0.0.1:{server.sockets[0].getsockname()[1]}") for _ in range(2))
-        pool.gives_way_to = lane
+        pool.gives_way = lambda: lane.waiting_seconds > limits.SERVICE_WATCH_SECONDS
         await ask(pool)
         write = asyncio.create_task(ask(lane, POST))
         while not write.done():

@@ -20,7 +20,7 @@ from outlive.errors import Broken, IdentityRefused, Misuse, OutliveError, Storag
 from outlive.ops import drill
 from outlive.ops.version import Stopped, are_worth_comparing, leaves_state_out, most_alike, newest_holders
 from outlive.paths import exists
-from outlive.replica.drill import WORK
+from outlive.replica.drill import WORKSPACE
 from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.misread import Misread
 
@@ -196,9 +196,9 @@ async def _perform(replica: Stopped, config: SidecarConfig, seconds: float, note
     telling = asyncio.create_task(_tell_progress(home / drill.STARTS, note))
     try:
         remove_tree(home)
-        (home / WORK).mkdir(parents=True)
+        (home / WORKSPACE).mkdir(parents=True)
         for snapshot in replica.held():
-            os.link(snapshot.path, home / WORK / snapshot.path.name)
+            os.link(snapshot.path, home / WORKSPACE / snapshot.path.name)
         async with asyncio.timeout(seconds):
             return await drill.perform(config, home, JOB)
     except TimeoutError:

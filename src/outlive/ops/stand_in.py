@@ -2,7 +2,7 @@
 
 The addresses are those that the living copy was told: its own, and that of its sidecar.
 The directories are that copy's, too.
-It finds the stand-in's settings in HOME, and leaves a report there. What it finds in `HOME/work` depends on the job:
+It finds the stand-in's settings in HOME, and leaves a report there. What is in `HOME/workspace` depends on the job:
 
     drill         two snapshots, and the log from the first on
     read-back     a snapshot, and what the service gave back after it was restored from that
@@ -39,7 +39,7 @@ from outlive.ops.version import Stopped
 from outlive.paths import exists
 from outlive.replica.cross_check import check_successor, cross_check
 from outlive.replica.difference import gravest_differences
-from outlive.replica.drill import WORK, copied_errors, copied_log
+from outlive.replica.drill import WORKSPACE, copied_errors, copied_log
 from outlive.replica.drill_verdict import DrillReport, carry_out, not_taken_back, what_happens
 from outlive.replica.processes import kill_leftovers
 from outlive.replica.read_back import GIVEN_BACK, check_migration
@@ -72,7 +72,7 @@ def main(job: Job, home: Path, *living: str) -> None:
     if config.app.home is not None:
         show_home(Path(config.app.home))
     try:
-        report = asyncio.run(_carried_out(job, config, home / WORK, living))
+        report = asyncio.run(_carried_out(job, config, home / WORKSPACE, living))
         (home / REPORT).write_bytes(msgspec.json.encode(report))
     except asyncio.CancelledError:  # the service is ended by now; an exit code would count as a failed drill
         kill_leftovers(home)  # this removes its control group, as only an exit in good order would
@@ -230,7 +230,7 @@ def homes(work: Path, addresses: Sequence[str]) -> re.Pattern[bytes]:
 
     It matches `addresses` too, also as those of localhost. It matches no other port: that may be the service's data.
     """
-    own, replica = work.parent, work.parents[2]
+    own, replica = work.parent, _data_dir(work).parent
     own_path, replica_path, run = (re.escape(os.fsencode(path)) for path in (own, replica, replica.parent))
     named = {"localhost", "127.0.0.1", *(address.rpartition(":")[0] for address in addresses)}
     hosts = b"|".join(re.escape(host.encode()) for host in named)

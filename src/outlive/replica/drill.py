@@ -45,7 +45,7 @@ from outlive.types import Index, ReplicaId, Slot
 
 log = structlog.get_logger(room="replica")
 
-WORK = "work"
+WORKSPACE = "workspace"
 """A directory that holds what a drill is given, two snapshots and the log from the first on, and all that it makes."""
 _PART = ".log"
 _ERRORS = "server-errors.json"
@@ -129,7 +129,7 @@ class Drill:
         self._me = me
         self._ready = ready
         self._stage = stage
-        self._work = stage.home / WORK
+        self._work = stage.home / WORKSPACE
         self._taken: list[Slot] = []
         """Checkpoints of this replica since the last snapshot that was tried. None is from before this process: another
         version of the service would give it out in other words."""
@@ -383,9 +383,9 @@ def _hint(report: DrillReport) -> str:
 def _link_snapshots(home: Path, *snapshots: Snapshot) -> None:
     """Give a drill an empty home, and snapshots of its own, which outlast those of the store."""
     remove_tree(home)
-    (home / WORK).mkdir(parents=True)
+    (home / WORKSPACE).mkdir(parents=True)
     for snapshot in snapshots:
-        os.link(snapshot.path, home / WORK / snapshot.name(WHOLE))
+        os.link(snapshot.path, home / WORKSPACE / snapshot.name(WHOLE))
 
 
 def copied_log(work: Path) -> list[Delivered]:

@@ -36,6 +36,7 @@ from outlive.replica.processes import MARK, Processes
 
 NO_ROUTE_HINT = "add a GET that gives out all state, and a PUT that takes it back: see docs/new-version.md"
 SLOW_RESTORE_HINT = "if the restore needs more time, raise start_seconds above that"
+LOADING_HINT = "if the service is still loading then, give it a --ready path"
 RESTORE_SECONDS = 60.0
 """The least time that a restore gets. Unlike the limits of a capture, it is the same for a stand-in. Otherwise the log
 would be cut at a snapshot that no living copy can restore."""
@@ -52,6 +53,10 @@ _SAME_AS = "OUTLIVE.same_as"
 """Has the first name of a symbolic link with several. As tar's own hard link, it would escape the check of its text."""
 _ATTRIBUTE = "OUTLIVE.xattr."
 """Begins the key of an extended attribute in an archive. Name and value are in hex, for they may be any bytes."""
+
+
+class Unavailable(Misbehaviour):
+    """The service has refused its state with a 503. It may take it once it has loaded."""
 
 
 class Sink(Protocol):
@@ -161,7 +166,8 @@ class HttpDriver:
         """Send the state to the service. That may be silent for all of the time, as while it parses a large one."""
         first = next(pieces, b"")
         guess = "application/json" if first.startswith((b"{", b"[")) else "application/octet-stream"
-        fields = {"Content-Length": str(size), "Content-Type": self._media_type() or guess}
+        asked, media_type = self._media_type()
+        fields = {"Content-Length": str(size), "Content-Type": media_type or guess}
         with self._exchange("PUT", self._put, self._restore_seconds) as connection:
             deadline = Deadline(self._restore_seconds)
             try:
@@ -169,23 +175,28 @@ class HttpDriver:
             except ConnectionError:  # a service may refuse a large body without reading it
                 if (response := connection.getresponse()).status // 100 == 2:
                     raise
-                raise Misbehaviour(f"PUT {self._put} is answered with {response.status}") from None
+                raise self._refusal(response.status, asked) from None
             response = connection.getresponse()
             deadline.check()
             _discard_body(response, deadline)
             if response.status // 100 != 2:
-                raise Misbehaviour(f"PUT {self._put} is answered with {response.status}")
+                raise self._refusal(response.status, asked)
 
-    def _media_type(self) -> str:
-        """Return the type that the service gives its state, if it has one: many frameworks read no body of another."""
+    def _refusal(self, status: int, asked: int) -> Misbehaviour:
+        """If it was still loading when it was `asked` for its type, the guess may have been wrong."""
+        what = f"PUT {self._put} is answered with {status}"
+        return Unavailable(what, LOADING_HINT) if 503 in (status, asked) else Misbehaviour(what)
+
+    def _media_type(self) -> tuple[int, str]:
+        """Return the status of a GET, and the type of the state if it tells one: many frameworks read no other."""
         try:
             with self._exchange("GET", self._get, TYPE_SECONDS) as connection:
                 connection.request("GET", self._get)
                 response = connection.getresponse()
                 _discard_body(response, Deadline(self._restore_seconds))  # little: the service is empty
         except Misbehaviour:  # an empty service may fail at that; if it is broken, the PUT will tell
-            return ""
-        return response.getheader("Content-Type", "") if response.status == http.HTTPStatus.OK else ""
+            return 0, ""
+        return response.status, response.getheader("Content-Type", "") if response.status == 200 else ""
 
     @contextlib.contextmanager
     def _exchange(self, method: str, path: str, silence: float) -> Iterator[http.client.HTTPConnection]:

@@ -12,11 +12,15 @@ An answer that was told, and is worse than the majority's, gets such pauses too:
     it has a ready path, or is `contract` (`says_when_loaded`)            no
     anything else                                                         if it is young, and has only said 503
 
-Before its first command, a service that starts from a snapshot may say 503 to two others. Each waits WARM_UP_SECONDS:
-the restore (`HttpDriver._media_type_once_loaded`), then the sample reads (`Samples._ask_once_loaded`).
-
 A ready path does not count for a command in doubt: it may not cover all that the command needs, such as another server.
 A service is young for WARM_UP_SECONDS from its start, and the pause before its first command counts as well.
+
+The steps of a start, and what a 503 means in each:
+
+    the ready path, if any    `service`   it is asked again, for `start_seconds`
+    the restore, by HTTP      `restore`   it is sent again, for WARM_UP_SECONDS
+    the sample reads          `samples`   the same
+    the first commands        here        the copy is rebuilt, and `rebuilds` has it pause before this step
 """
 
 import asyncio

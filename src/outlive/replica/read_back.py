@@ -22,7 +22,7 @@ from outlive import limits
 from outlive.durable import remove_tree
 from outlive.errors import OutliveError
 from outlive.replica.difference import Difference
-from outlive.replica.drill import WORK, Stage
+from outlive.replica.drill import WORKSPACE, Stage
 from outlive.replica.drill_verdict import DrillReport, not_taken_back
 from outlive.replica.drivers import PiecesReader, StateDriver
 from outlive.replica.letters import MISSING_STATE
@@ -136,7 +136,7 @@ def _has_same_bytes(driver: StateDriver, snapshot: Snapshot) -> bool:
 
 async def _compare(driver: StateDriver, stage: Stage, snapshot: Snapshot) -> DrillReport:
     try:
-        await asyncio.to_thread(_lay_out, driver, stage.home / WORK, snapshot)
+        await asyncio.to_thread(_lay_out, driver, stage.home / WORKSPACE, snapshot)
         return await stage.perform()
     finally:
         await asyncio.to_thread(remove_tree, stage.home)

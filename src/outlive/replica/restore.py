@@ -23,6 +23,7 @@ There are five ways to an earlier start. Each has the store doubt the snapshot, 
 """
 
 import asyncio
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, NoReturn
@@ -33,7 +34,7 @@ from outlive import limits
 from outlive.errors import OutliveError, StorageBroken
 from outlive.ordering import Ordering
 from outlive.paths import exists
-from outlive.replica.drivers import StateDriver
+from outlive.replica.drivers import StateDriver, Unavailable
 from outlive.replica.excuses import Excuses
 from outlive.replica.sessions import SessionTable
 from outlive.storage.snapshot_file import Snapshot
@@ -260,7 +261,7 @@ class Restorer:
         loop = asyncio.get_running_loop()
         started_at = loop.time()
         try:
-            await self._using(snapshot, self._driver.restore, snapshot.service_size, snapshot.service())
+            await self._using(snapshot, _restore_once_loaded, self._driver, snapshot)
         except RestoreFailed as error:
             _refuse_if_put_aside(snapshot)
             self._excuse_once(snapshot, str(error))
@@ -411,6 +412,18 @@ class Restorer:
             raise RestoreFailed(str(error)) from error
         except (OutliveError, OSError) as error:
             raise RestoreFailed(str(error)) from error
+
+
+def _restore_once_loaded(driver: StateDriver, snapshot: Snapshot) -> None:
+    """A service that has just started may say 503. If that failed the restore, the next one would be loading too."""
+    loaded_by = time.monotonic() + limits.WARM_UP_SECONDS
+    while True:
+        try:
+            return driver.restore(snapshot.service_size, snapshot.service())
+        except Unavailable:
+            if time.monotonic() > loaded_by:
+                raise
+        time.sleep(limits.SWEEP_SECONDS)
 
 
 def _slot_of(snapshot: Snapshot | None) -> Slot:

@@ -59,8 +59,8 @@ class Upstream:
         """Whether the service has died, or is just about to."""
         self.is_proxied: Callable[[], bool] = lambda: False
         """Whether connections lead to a proxy in front of the process with the state."""
-        self.gives_way_to: Upstream | None = None
-        """While a call waits there, no connection is kept here: some services serve one until it ends."""
+        self.gives_way: Callable[[], bool] = lambda: False
+        """While this holds, no connection is kept here: some services serve one until it ends, and others wait."""
         self.lets_finish = False
         """Wait until the service closes or is quiet, if it says that it closes, may send more, or gave a bad answer.
 
@@ -171,7 +171,7 @@ class Upstream:
         if asleep > limits.STALL_SECONDS_MAX:
             self._woke_at = now
         seconds_max = self._seconds_allowed()
-        gives_way = self.gives_way_to is not None and self.gives_way_to.waiting_seconds > limits.SERVICE_WATCH_SECONDS
+        gives_way = self.gives_way()
         for connection in (*self._full, *self._with_room):
             if asleep > limits.STALL_SECONDS_MAX and connection.busy:  # an idle one may be about to be closed
                 connection.moved_at = min(now, connection.moved_at + asleep)  # the service stood still, too

@@ -123,7 +123,7 @@ class Copy:
         self.pool, self.passes = off_log(limits.READ_CONNECTIONS_MAX), off_log(options.passes_max)
         for upstream in (self.lane, self.pool, self.passes):
             upstream.watch(service)
-        self.pool.gives_way_to = self.passes.gives_way_to = self.lane
+        self.pool.gives_way = self.passes.gives_way = self._may_wait_behind_reads
         self.tunnels = Tunnels(address, http, options.tunnels_max)
         peers = MeshChannel(mesh, Channel.ANSWERS)
         new_id = functools.partial(world.rng.randbytes, ID_BYTES)
@@ -274,6 +274,11 @@ class Copy:
         self._drop_snapshots(store, min(first, store.proven_index + 1), last)
         if self.drill is not None:
             self.drill.on_retrial(last)
+
+    def _may_wait_behind_reads(self) -> bool:
+        """Say whether a write is slow, or a checkpoint is being taken. That has connections of its own."""
+        is_capturing = self.checkpoints is not None and self.checkpoints.under_way
+        return is_capturing or self.lane.waiting_seconds > limits.SERVICE_WATCH_SECONDS
 
     def _keep_single_use(self) -> None:
         """Remember how the service treats connections: the next start would learn it by another rebuild."""
