@@ -72,6 +72,7 @@ from outlive.replica.reads import Reads
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import Restorer
 from outlive.replica.service import Service
+from outlive.replica.stuck_leader import hand_over_when_stuck
 from outlive.replica.transfer import Transfer
 from outlive.replica.trimming import Trimmer
 from outlive.replica.tunnels import Tunnels
@@ -256,6 +257,7 @@ class Copy:
         more = [part.run() for part in (self.transfer, self.drill) if part is not None]
         if self._grace is not None:
             more.append(self._grace.run(lambda: self.applier.mark, lambda: self.recovery.ready))
+        more.append(hand_over_when_stuck(self._ordering, lambda: self.majority.agreement.agreed))
         logs, histories = self.majority.logs, self.majority.histories
         more += logs.run(self._log_channel), logs.end_if_split(), histories.run(self._history_channel)
         return [self.recovery.run(), self.heartbeat.run(), self.trimmer.run(), self.one_copy.run(), *more]
