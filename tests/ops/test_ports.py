@@ -54,9 +54,10 @@ def test_bases_give_each_replica_its_own() -> None:
 
 def test_a_newcomer_gets_its_usual_ports_unless_they_are_another_s() -> None:
     base = free_span(9)
-    newcomer = ports.for_newcomer(run_of(3, port=base, admin_port=base + 4), 4)
+    newcomer = ports.for_newcomer(run_of(3, port=base, admin_port=base + 4), 4, ())
     assert newcomer.admin == base + 8
     assert newcomer.client != base + 4
+    assert ports.for_newcomer(run_of(3, admin_port=base + 4), 4, [base + 8]).admin != base + 8, "a former peer's"
 
 
 def test_numbers_may_have_gaps() -> None:

@@ -115,6 +115,17 @@ async def test_a_key_used_for_another_request_elsewhere_at_the_same_time_is_refu
     assert (reply.outcome, reply.index) == (KEY_REUSED, 2)
 
 
+async def test_the_refusal_of_a_reused_key_is_no_replay(copy: Copy) -> None:
+    copy.ordering.chooses = False
+    replies = copy.submit(key=b"k")
+    await until(lambda: copy.proposed())
+    mine = copy.proposed()[0]
+    first, twin = msgspec.structs.replace(mine, fingerprint=OTHER), msgspec.structs.replace(mine, seed=mine.seed ^ 1)
+    copy.ordering.deliver(batch_of(first), batch_of(twin))
+    reply = await answer(replies)
+    assert (reply.outcome, reply.replayed) == (KEY_REUSED, False)
+
+
 async def test_the_same_request_elsewhere_at_the_same_time_is_executed_once(copy: Copy, service: TinyService) -> None:
     copy.ordering.chooses = False
     replies = copy.submit(key=b"k")

@@ -15,7 +15,7 @@ import errno
 import random
 import socket
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -76,10 +76,13 @@ def plan(run: RunConfig, numbers: Sequence[int]) -> PortPlan:
     )
 
 
-def for_newcomer(run: RunConfig, number: int) -> ReplicaPorts:
-    """Return the ports that it will have in the next run, or free ones where those are taken. Raises NetworkRefused."""
+def for_newcomer(run: RunConfig, number: int, peer_ports: Iterable[int]) -> ReplicaPorts:
+    """Return the ports that it will have in the next run, or free ones where those are taken. Raises NetworkRefused.
+
+    Its settings name `peer_ports`, also of members that have left. A sidecar refuses an address that is given twice.
+    """
     picked, bases = pick(), {"client": run.port, "admin": run.admin_port, "app": run.app_port}
-    others = {*picked, *_of_run(run, range(1, number))}  # a replica that is down keeps its ports
+    others = {*picked, *peer_ports, *_of_run(run, range(1, number))}  # a replica that is down keeps its ports
     usual = {name: base + number for name, base in bases.items() if base and base + number not in others}
     return picked._replace(**{name: port for name, port in usual.items() if port <= 65_535 and _is_free(port)})
 

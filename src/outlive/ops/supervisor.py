@@ -21,6 +21,7 @@ from typing import Any
 import msgspec
 
 from outlive import limits
+from outlive.addresses import split_address
 from outlive.config import RunConfig, SidecarConfig
 from outlive.durable import replace_file
 from outlive.errors import Misuse, OutliveError, StorageBroken
@@ -253,7 +254,7 @@ class Supervisor:
             raise Misuse(what, "put the link or the editable package back as it was, or restart the run")
         peers = {key: address for config in self.configs.values() for key, address in config.peers.items()}
         self._directory.vacate(f"r{number}")
-        each = ports.for_newcomer(self._run, number)
+        each = ports.for_newcomer(self._run, number, (split_address(peer)[1] for peer in peers.values()))
         try:
             config = sidecar_config(
                 self._run,

@@ -493,7 +493,8 @@ class AnswerDesk:
             first = self._applier.sessions.find(command.request_id)
             index = first.index if first and applied.replayed else applied.index
             has_key = bool(waiter.fingerprint)  # without one, only this desk can have sent the command twice
-            replayed = has_key and (applied.replayed or command.seed != waiter.seed)
+            by_another_try = command.seed != waiter.seed and applied.outcome is not KEY_REUSED
+            replayed = has_key and (applied.replayed or by_another_try)
             waiter.reply = Reply(applied.outcome, index, command.request_id, replayed)
             waiter.applied_index, waiter.taken = applied.index, True
             waiter.executed_index = index if first and first.index == applied.index else 0
