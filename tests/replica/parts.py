@@ -124,7 +124,7 @@ class MemoryOrdering:
     def change(self, change: Change, done: Callable[[str], None]) -> None:
         done("the order in memory does not change its members")
 
-    def hand_over(self) -> None:
+    def hand_over(self, to: ReplicaId | None = None) -> None:
         self.leads = False
 
     @property

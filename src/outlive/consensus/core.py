@@ -80,6 +80,9 @@ class ChangeRequested(NamedTuple):
 class HandOverRequested(NamedTuple):
     """This replica wants to lead no longer: a leader hands over to the voter that is furthest, others do nothing."""
 
+    to: ReplicaId | None = None
+    """Only this voter will do."""
+
 
 class Trimmed(NamedTuple):
     """A durable snapshot stands for everything up to `base`, which this replica no longer needs."""

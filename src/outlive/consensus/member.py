@@ -467,9 +467,10 @@ class Member(ABC):
 
     # --- handing over ------------------------------------------------------------------------------------------------
 
-    def _on_hand_over_requested(self, _: HandOverRequested) -> None:
+    def _on_hand_over_requested(self, event: HandOverRequested) -> None:
         if self._leads():
-            self._leader_state.hand_over(self._me, self._catch_up.reached, self._membership.voters)
+            voters = tuple(voter for voter in self._membership.voters if event.to in (None, voter))
+            self._leader_state.hand_over(self._me, self._catch_up.reached, voters)
             self._maybe_hand_over()
 
     def _maybe_hand_over(self) -> None:

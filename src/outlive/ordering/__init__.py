@@ -115,8 +115,8 @@ class Ordering(Protocol):
         """Ask for a change of membership; `done` gets why it was refused, or an empty string; it may take for ever."""
         ...
 
-    def hand_over(self) -> None:
-        """Let another replica lead, if this one does."""
+    def hand_over(self, to: ReplicaId | None = None) -> None:
+        """Let another replica lead, if this one does: the voter `to`, or the one that is furthest."""
         ...
 
     def status(self) -> OrderingStatus:

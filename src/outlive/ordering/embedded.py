@@ -249,10 +249,10 @@ class EmbeddedOrdering:
         self._changes = {self._change_token: done}
         self._step(ChangeRequested(self._change_token, change))
 
-    def hand_over(self) -> None:
-        """Let another replica lead, if this one does."""
+    def hand_over(self, to: ReplicaId | None = None) -> None:
+        """Let another replica lead, if this one does: the voter `to`, or the one that is furthest."""
         if self._running:
-            self._step(HandOverRequested())
+            self._step(HandOverRequested(to))
 
     def status(self) -> OrderingStatus:
         """Return figures for operators."""

@@ -128,7 +128,7 @@ class Past:
         """Refuse."""
         done("the past does not change")
 
-    def hand_over(self) -> None:
+    def hand_over(self, to: ReplicaId | None = None) -> None:
         """Lead nobody."""
 
     def status(self) -> OrderingStatus:

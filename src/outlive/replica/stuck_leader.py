@@ -3,34 +3,41 @@
 Say that r1 leads, its service is down, and its link to r2 is cut. With r3 it has a majority for the log, so nobody
 deposes it. But r2 gets no commands, and r3's answers alone are no majority. Under r3, both would execute them.
 
+The successor is a voter that has answered the command, so its service works. If a majority of working copies reach each
+other, the leader hears one of them, since two majorities share a replica. A random choice finds that one in the end.
+
 The leader can't tell a cut link from a dead replica. Then the hand-over is in vain, and costs a few messages.
 """
 
 import asyncio
-from collections.abc import Callable
+import random
 
 import structlog
 
 from outlive.ordering import Ordering
-from outlive.types import Index
+from outlive.replica.agreement import Agreement
+from outlive.types import ReplicaId
 
 log = structlog.get_logger(room="replica")
 
 STUCK_SECONDS = 1.0
 """A command counts as stuck if it is the next to be agreed at two looks, which are so far apart."""
-PAUSE_SECONDS = 30.0
-"""After a hand-over. Without it, two replicas would pass the lead back and forth while the third is dead."""
+PAUSE_SECONDS = 5.0
+"""After a hand-over. Two working copies of five pass the lead back and forth until a third is there."""
 
 
-async def hand_over_when_stuck(ordering: Ordering, agreed: Callable[[], Index]) -> None:
+async def hand_over_when_stuck(me: ReplicaId, ordering: Ordering, agreement: Agreement, rng: random.Random) -> None:
     """Look for ever; ends by being cancelled."""
     while True:
-        before, index = ordering.status(), agreed()
+        before, agreed = ordering.status(), agreement.agreed
         await asyncio.sleep(STUCK_SECONDS)
-        now = ordering.status()
-        if before.role == now.role == "leader" and index == agreed() < before.last_index:
-            behind = [f"r{one}" for one in ordering.membership.voters if now.reached.get(one, 0) < before.point]
-            if behind:
-                log.info("hands over, since writes may wait for a replica that it can't reach", replicas=behind)
-                ordering.hand_over()
-                await asyncio.sleep(PAUSE_SECONDS)
+        now, voters = ordering.status(), ordering.membership.voters
+        if not (before.role == now.role == "leader" and agreed == agreement.agreed < before.last_index):
+            continue
+        unreached = [f"r{voter}" for voter in voters if now.reached.get(voter, 0) < before.point]
+        answered = agreement.voters.who_answered(agreed + 1)
+        successors = [voter for voter in answered if voter != me]
+        if unreached and successors and 2 * len(answered) <= len(voters):
+            log.info("hands over, since writes may wait for a replica that it can't reach", replicas=unreached)
+            ordering.hand_over(rng.choice(successors))
+            await asyncio.sleep(PAUSE_SECONDS)

@@ -116,7 +116,7 @@ class Copy:
         observe: Callable[[float], None],
     ) -> None:
         self.service = service
-        self._ordering = ordering
+        self._ordering, self._me, self._rng = ordering, options.me, world.rng
         address, http = options.address, options.http
         self.lane = Upstream(address, http, 1, depth=options.pipeline, seconds_max=options.call_seconds)
         events_max = limits.EVENTS_SECONDS_MAX
@@ -257,7 +257,7 @@ class Copy:
         more = [part.run() for part in (self.transfer, self.drill) if part is not None]
         if self._grace is not None:
             more.append(self._grace.run(lambda: self.applier.mark, lambda: self.recovery.ready))
-        more.append(hand_over_when_stuck(self._ordering, lambda: self.majority.agreement.agreed))
+        more.append(hand_over_when_stuck(self._me, self._ordering, self.majority.agreement, self._rng))
         logs, histories = self.majority.logs, self.majority.histories
         more += logs.run(self._log_channel), logs.end_if_split(), histories.run(self._history_channel)
         return [self.recovery.run(), self.heartbeat.run(), self.trimmer.run(), self.one_copy.run(), *more]
