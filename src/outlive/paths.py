@@ -58,3 +58,8 @@ def _mode(path: Path, *, follow_symlinks: bool = True) -> int:
         return 0
     except ValueError:  # no file has such a name, as one with a zero byte
         return 0
+
+
+def name_in(directory: Path, path: Path) -> str:
+    """Return the relative name of a path that a walk has found. `relative_to` takes the square of its depth."""
+    return "/".join(path.parts[len(directory.parts) :])

@@ -15,7 +15,8 @@ from outlive.errors import Misuse, StorageBroken
 from outlive.ops import compose, tls
 from outlive.replica.answers import AnswerDigest
 from outlive.replica.apply import Mark
-from outlive.replica.drivers import CommandDriver, DirectoryDriver, HttpDriver
+from outlive.replica.directory_driver import DirectoryDriver
+from outlive.replica.drivers import CommandDriver, HttpDriver
 from outlive.types import Outcome, ReplicaId, founding
 
 PEERS = {"1": "127.0.0.1:7101", "2": "127.0.0.1:7102", "3": "127.0.0.1:7103"}

@@ -26,9 +26,10 @@ from outlive.ops.rundir import CLUSTER_NAME
 from outlive.ops.stand_in import homes, living_path
 from outlive.replica import processes
 from outlive.replica.difference import Difference
+from outlive.replica.directory_driver import DirectoryDriver
 from outlive.replica.drill import WORKSPACE
 from outlive.replica.drill_verdict import INCOMPLETE, DrillReport
-from outlive.replica.drivers import RESTORE_SECONDS, SLOW_RESTORE_HINT, DirectoryDriver
+from outlive.replica.drivers import RESTORE_SECONDS, SLOW_RESTORE_HINT
 from outlive.storage.snapshots import SnapshotStore
 from outlive.strict_toml import dump
 

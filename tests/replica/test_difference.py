@@ -29,8 +29,8 @@ from outlive.replica.difference import (
     gravest_differences,
     likely_cause,
 )
+from outlive.replica.directory_driver import DirectoryDriver
 from outlive.replica.drill_verdict import not_taken_back, what_happens
-from outlive.replica.drivers import DirectoryDriver
 from outlive.replica.place import Place
 from outlive.storage.snapshot_file import Snapshot
 from outlive.storage.snapshots import SnapshotStore
@@ -236,6 +236,15 @@ def test_an_uploaded_journal_deletes_no_file(pair: Pair, tmp_path: Path, differi
         (place / "upload.db-journal").write_bytes(head + tail)
     assert [found.where for found in pair.of_directories()] == ["other", *["upload.db"] * differing]
     assert precious.exists()
+
+
+def test_a_row_that_ends_like_a_journal_makes_no_difference(pair: Pair) -> None:
+    for place in pair.places:
+        LEFT_OPEN.append(database := sqlite3.connect(place / "app.db", isolation_level=None))
+        database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t (a)")
+        database.execute("INSERT INTO t VALUES (x'd9d505f920a163d7')")
+        assert (place / "app.db-wal").read_bytes().endswith(bytes.fromhex("d9d505f920a163d7"))
+    assert pair.of_directories() == []
 
 
 def test_an_uploaded_database_runs_no_code_of_its_own(pair: Pair) -> None:

@@ -16,7 +16,8 @@ from tests.replica.test_drivers import STATE, Taken, captured, restore
 
 from outlive import limits
 from outlive.errors import Misbehaviour
-from outlive.replica.drivers import DirectoryDriver, HttpDriver, _target
+from outlive.replica.directory_driver import DirectoryDriver, _target
+from outlive.replica.drivers import HttpDriver
 
 
 @pytest.fixture

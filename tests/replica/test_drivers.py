@@ -163,6 +163,21 @@ async def test_an_answer_that_drips_is_given_up(service: TinyService, monkeypatc
         await asyncio.to_thread(driver.restore, 1, iter([b"x"]))
 
 
+async def test_a_head_that_drips_is_given_up(service: TinyService, hasty: None) -> None:
+    async def drip(request: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(b"HTTP/1.1 200 OK\r\nX: ")
+        while not writer.is_closing():
+            writer.write(b"x")
+            await asyncio.sleep(0.01)
+
+    service.answer = drip
+    async with asyncio.timeout(10):
+        with pytest.raises(Misbehaviour, match=r"longer than 0.2 s"):
+            await asyncio.to_thread(captured, HttpDriver(service.address, "/", "/"))
+        with pytest.raises(Misbehaviour, match=r"longer than 0.2 s"):
+            await asyncio.to_thread(restore, HttpDriver(service.address, "/", "/"), b"x")
+
+
 @pytest.mark.parametrize("answer", [raw(http(b"", 422)), hang_up, hang])
 async def test_a_service_that_does_not_take_its_state_is_told_of(
     service: TinyService, answer: Answer, hasty: None

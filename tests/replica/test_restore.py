@@ -17,7 +17,7 @@ from outlive.paths import matching
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applier
 from outlive.replica.checkpoints import Checkpoints, Schedule
-from outlive.replica.drivers import DirectoryDriver
+from outlive.replica.directory_driver import DirectoryDriver
 from outlive.replica.excuses import Excuses
 from outlive.replica.notes import Resume, Unrepeatable
 from outlive.replica.place import Place

@@ -6,7 +6,7 @@ import pytest
 from tests.replica.parts import MemoryOrdering, batch_of, command
 from tests.storage.made import CLUSTER, made
 
-from outlive.replica.drivers import DirectoryDriver
+from outlive.replica.directory_driver import DirectoryDriver
 from outlive.replica.restore import Doubt, PassedOver, RestoreFailed, Restorer
 from outlive.replica.stand_in import _nobody
 from outlive.storage.snapshot_file import Snapshot

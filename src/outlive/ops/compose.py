@@ -37,7 +37,8 @@ from outlive.replica import grace, misread
 from outlive.replica.answers_directory import DIRECTORY_NAME, refuse_without_answers
 from outlive.replica.checkpoints import Schedule
 from outlive.replica.desk import AnswerDesk, World
-from outlive.replica.drivers import CommandDriver, DirectoryDriver, HttpDriver, StateDriver
+from outlive.replica.directory_driver import DirectoryDriver
+from outlive.replica.drivers import CommandDriver, HttpDriver, StateDriver
 from outlive.replica.majority import MajorityOptions
 from outlive.replica.options import CopyOptions
 from outlive.replica.processes import Processes, processes_of

@@ -17,11 +17,12 @@ they are equal again; `histories` find a copy that has parted in spite of all th
 commands that a replay leaves out; a success that is `broken_off` is none of them. The `wrong_mark` remembers that a
 service with its own state has differed.
 
-`checkpoints` takes snapshots of the service through one of the `drivers`, `restore` begins with them; `transfer` says
-which to `download` from peers, in chunks that `chunk_requests` shares out; `drill` has a `stand_in` try them, and tells
-by the `difference` of states whether copies have parted; `trimming` drops the log they stand for. `wiring` connects
-them, as `options` say. `read_back` checks each restore, also by `samples` of reads; `misread` remembers a failed one.
-A `recheck` shows whether snapshots are why a copy was outvoted, and `grace` keeps the log while an export is new.
+`checkpoints` takes snapshots of the service through one of the `drivers`, such as the `directory_driver`, and `restore`
+begins with them; `transfer` says which to `download` from peers, in chunks that `chunk_requests` shares out; `drill`
+has a `stand_in` try them, and tells by the `difference` of states whether copies have parted; `trimming` drops the log
+they stand for. `wiring` connects them, as `options` say. `read_back` checks each restore, also by `samples` of reads;
+`misread` remembers a failed one. A `recheck` shows whether snapshots are why a copy was outvoted, and `grace` keeps the
+log while an export is new.
 
 These are for rarer cases. `last_call`, `recalled`, `reached` and `memos` tell the next sidecar what this one knew.
 `excuses` has the answers that no copy has to give again. `one_copy` answers all reads while copies may differ, and

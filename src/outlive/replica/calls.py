@@ -116,7 +116,16 @@ async def connect[P: asyncio.Protocol](
 
 
 class Connection(asyncio.Protocol):
-    """One kept-alive connection to the service, with at most `depth` calls on it, answered in order."""
+    """One kept-alive connection to the service, with at most `depth` calls on it, answered in order.
+
+    state       seen by                                 takes a call   next
+    new         not `_used`; `_early` has what came     yes            in use, by a call
+    in use      `_calls`                                below `depth`  idle, by the last answer
+    idle        `_used`, and no `_calls`                for a second   in use, or ended
+    retired     `_retired`, or no `keep_alive`          no             ended, after its last answer
+    finishing   `_finishing` holds the call's result    no             ended, once the service closes or is quiet
+    ended       not `open`; `_aborted` if we did it     no             `_fate_without_answer` for calls that are left
+    """
 
     def __init__(
         self, http: HttpLimits, depth: int, is_dying: Callable[[], bool], *, lets_finish: bool, is_proxied: bool = False

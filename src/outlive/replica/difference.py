@@ -30,8 +30,8 @@ import msgspec
 from outlive import limits
 from outlive.durable import attributes, real_path, walk
 from outlive.errors import encodable
-from outlive.paths import exists, is_dir, is_file, is_symlink
-from outlive.replica.drivers import DirectoryDriver
+from outlive.paths import exists, is_dir, is_file, is_symlink, name_in
+from outlive.replica.directory_driver import DirectoryDriver
 from outlive.storage.snapshot_file import Snapshot
 
 WHOLE = "the state"
@@ -190,8 +190,8 @@ def summary(places: Sequence[Difference], describe: Callable[[Difference], str])
 
 
 def _of_directories(one: Path, other: Path, ignored: Sequence[str]) -> Iterator[Difference]:
-    names = {path.relative_to(place).as_posix() for place in (one, other) for path in walk(place)}
-    databases = {name for name in names if _is_database(one / name) and _is_database(other / name)}
+    names = {name_in(place, path) for place in (one, other) for path in walk(place)}
+    databases = {name for name in names if _is_safe_database(one / name) and _is_safe_database(other / name)}
     for name in sorted(names - {name + end for name in databases for end in _BESIDE_SQLITE}):
         kinds = [_kind(place / name, place) for place in (one, other)]
         if bool(kinds[0]) != bool(kinds[1]):
@@ -224,7 +224,7 @@ def _kind(path: Path, root: Path) -> str:
 
 
 def _of_files(name: str, one: Path, other: Path, ignored: Sequence[str]) -> Iterator[Difference]:
-    if _is_database(one) and _is_database(other):
+    if _is_safe_database(one) and _is_safe_database(other):
         # In a directory, old pages may lie there. An export may go on with something else.
         if not name and _hash_of_rest(one) != _hash_of_rest(other):
             yield Difference(WHOLE, "after its database", CHANCE)
@@ -256,7 +256,7 @@ class _Text(bytes):
     """Text that need not be UTF-8, and still can be told from a blob."""
 
 
-def _is_database(path: Path) -> bool:
+def _is_safe_database(path: Path) -> bool:
     """Say whether this is one that can be opened without harm to any file outside its directory."""
     if is_symlink(path) or not is_file(path):
         return False
@@ -265,7 +265,7 @@ def _is_database(path: Path) -> bool:
             return False
     beside = [*filter(os.path.lexists, (f"{path}{end}" for end in _BESIDE_SQLITE))]
     is_plain = all(real_path(one) == one and os.path.isfile(one) for one in (str(path), *beside))
-    return is_plain and not any(map(_names_super_journal, beside))
+    return is_plain and not (f"{path}-journal" in beside and _names_super_journal(f"{path}-journal"))
 
 
 def _hash_of_rest(database: Path) -> bytes:
@@ -281,7 +281,10 @@ def _hash_of_rest(database: Path) -> bytes:
 
 
 def _names_super_journal(path: str) -> bool:
-    """SQLite deletes the file that a hot journal names at its end ("Atomic Commit In SQLite", §5)."""
+    """SQLite deletes the file that a hot journal names at its end ("Atomic Commit In SQLite", §5).
+
+    Ask this of no other file: a write-ahead log ends with the bytes of a row, which clients choose.
+    """
     with Path(path).open("rb") as file:
         file.seek(max(0, file.seek(0, os.SEEK_END) - len(_JOURNAL_MAGIC)))
         return file.read() == _JOURNAL_MAGIC

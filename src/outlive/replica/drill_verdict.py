@@ -4,10 +4,10 @@ It also has to answer the commands and the sample reads as the living copy did. 
 snapshots leave out.
 
     the first line that fits                                       verdict
-    a restore changes the export                                   failed
+    a restore changes the export of the first snapshot             failed
     the states are equal, but a read or a write is misanswered     failed
     the states are equal                                           passed
-    a restore changes either of the two states                     failed
+    a restore changes the later snapshot, or the replay's state    failed
     two replays differ, though the same commands failed            parted
     a `contract` service has an excuse                             unclear
     two replays differ                                             parted

@@ -1,12 +1,11 @@
 """State drivers: how the state of a service is taken out of it, and put back.
 
     http        GET a path of the service for its state, PUT it there to replace it
-    directory   the service's own directory, as a tar archive; put back while the service does not run
+    directory   the service's own directory, as a tar archive: see `directory_driver`
     command     one program writes the state to its standard output, another reads it from its standard input
 
 A driver works while no write is under way to the service, in a thread of its own, and blocks. The state is opaque.
-Where equal states give equal bytes, snapshots of different replicas have chunks in common; the archive sees to that by
-order and metadata that are the same everywhere.
+Where equal states give equal bytes, snapshots of different replicas have chunks in common.
 
 What goes wrong on the service's side is `Misbehaviour`, on the disk's OSError. A restore that failed leaves a service,
 or a directory, of which nothing is known: it has to be replaced by a fresh one.
@@ -17,21 +16,18 @@ import http.client
 import itertools
 import os
 import select
-import shutil
 import signal
-import stat
+import socket
 import subprocess
-import tarfile
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from pathlib import Path, PurePosixPath
-from typing import IO, Protocol, cast
+from pathlib import Path
+from typing import IO, Protocol
 
 from outlive import limits
 from outlive.addresses import split_address
-from outlive.durable import attributes, below, fsync_path, real_path, remove_tree, walk
 from outlive.errors import Misbehaviour
-from outlive.paths import exists
 from outlive.replica.processes import MARK, Processes
 
 NO_ROUTE_HINT = "add a GET that gives out all state, and a PUT that takes it back: see docs/new-version.md"
@@ -43,16 +39,6 @@ would be cut at a snapshot that no living copy can restore."""
 TYPE_SECONDS = 10.0
 """How long a restore waits for the empty service to name its media type. That is the same for a stand-in, too."""
 PIECE_BYTES = 64 * 1024
-NAME_BYTES_MAX = 3800
-"""Of a path in a directory's state. Linux allows 4,095, which has to hold the directory of a restore or a drill too."""
-_ABSOLUTE = "OUTLIVE.absolute"
-"""Marks a link that has to be absolute again: a relative one leads elsewhere once the service moves it."""
-_AS_WRITTEN = "as written"
-"""Its value where the link leads up to the directory, and goes on by the service's very text. Else that was tidied."""
-_SAME_AS = "OUTLIVE.same_as"
-"""Has the first name of a symbolic link with several. As tar's own hard link, it would escape the check of its text."""
-_ATTRIBUTE = "OUTLIVE.xattr."
-"""Begins the key of an extended attribute in an archive. Name and value are in hex, for they may be any bytes."""
 
 
 class Unavailable(Misbehaviour):
@@ -129,6 +115,23 @@ class FinalResponse(http.client.HTTPResponse):
                 return
 
 
+@contextlib.contextmanager
+def cut_after(seconds: float, connection: socket.socket) -> Iterator[None]:
+    """End a connection if a block takes too long. A head that drips keeps Python's client from ever returning."""
+
+    def cut() -> None:
+        with contextlib.suppress(OSError):  # it is closed by now
+            connection.shutdown(socket.SHUT_RDWR)
+
+    timer = threading.Timer(seconds, cut)
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+        timer.join()  # or it might cut whatever gets this descriptor next
+
+
 class HttpDriver:
     """GET `get` of the service at `address` is its state, PUT `put` replaces it; any 2xx to the PUT will do."""
 
@@ -145,9 +148,10 @@ class HttpDriver:
     def capture(self, sink: Sink) -> None:
         """Write the service's answer to `sink`; an answer of which it can't be told that it is whole is refused."""
         deadline = Deadline()
-        with self._exchange("GET", self._get, limits.STATE_SILENCE_SECONDS_MAX) as connection:
+        with self._exchange("GET", self._get, limits.STATE_SILENCE_SECONDS_MAX, deadline) as connection:
             connection.request("GET", self._get)
             response = connection.getresponse()
+            deadline.check()
             if response.status == http.HTTPStatus.NOT_FOUND:
                 raise Misbehaviour(f"GET {self._get} is answered with 404", NO_ROUTE_HINT)
             if response.status != http.HTTPStatus.OK:
@@ -160,6 +164,7 @@ class HttpDriver:
                 sink.write(piece)
                 left -= len(piece)
             if left and not response.chunked:
+                deadline.check()
                 raise Misbehaviour(f"the answer to GET {self._get} broke off, {left} bytes before its end")
 
     def restore(self, size: int, pieces: Iterator[bytes]) -> None:
@@ -168,8 +173,8 @@ class HttpDriver:
         guess = "application/json" if first.startswith((b"{", b"[")) else "application/octet-stream"
         asked, media_type = self._media_type()
         fields = {"Content-Length": str(size), "Content-Type": media_type or guess}
-        with self._exchange("PUT", self._put, self._restore_seconds) as connection:
-            deadline = Deadline(self._restore_seconds)
+        deadline = Deadline(self._restore_seconds)
+        with self._exchange("PUT", self._put, self._restore_seconds, deadline) as connection:
             try:
                 connection.request("PUT", self._put, deadline.watch(itertools.chain((first,), pieces)), fields)
             except ConnectionError:  # a service may refuse a large body without reading it
@@ -189,17 +194,20 @@ class HttpDriver:
 
     def _media_type(self) -> tuple[int, str]:
         """Return the status of a GET, and the type of the state if it tells one: many frameworks read no other."""
+        deadline = Deadline(self._restore_seconds)
         try:
-            with self._exchange("GET", self._get, TYPE_SECONDS) as connection:
+            with self._exchange("GET", self._get, TYPE_SECONDS, deadline) as connection:
                 connection.request("GET", self._get)
                 response = connection.getresponse()
-                _discard_body(response, Deadline(self._restore_seconds))  # little: the service is empty
+                _discard_body(response, deadline)  # little: the service is empty
         except Misbehaviour:  # an empty service may fail at that; if it is broken, the PUT will tell
             return 0, ""
         return response.status, response.getheader("Content-Type", "") if response.status == 200 else ""
 
     @contextlib.contextmanager
-    def _exchange(self, method: str, path: str, silence: float) -> Iterator[http.client.HTTPConnection]:
+    def _exchange(
+        self, method: str, path: str, silence: float, deadline: Deadline
+    ) -> Iterator[http.client.HTTPConnection]:
         connection = http.client.HTTPConnection(self._host, self._port, timeout=silence)
         connection.response_class = FinalResponse
         try:
@@ -207,11 +215,13 @@ class HttpDriver:
             connection.connect()
             if was_shared or self.is_port_shared():
                 raise Misbehaviour(f"{method} {path} is not sent: another program listens on the service's port")
-            yield connection
+            with cut_after(deadline.left + 1, connection.sock):  # a silence that ends then too says more
+                yield connection
         except TimeoutError as error:
             what = f"{method} {path} of the service is silent for {silence:g} s"
             raise Misbehaviour(what, SLOW_RESTORE_HINT if method == "PUT" else "") from error
         except (ConnectionError, http.client.HTTPException) as error:
+            deadline.check()
             raise Misbehaviour(f"{method} {path} of the service fails: {error!r}") from error
         finally:
             connection.close()
@@ -336,242 +346,7 @@ def _once_ready(pipe: IO[bytes], event: int, deadline: Deadline) -> int:
             return pipe.fileno()
 
 
-# --- directory -------------------------------------------------------------------------------------------------------
-
-
-class DirectoryDriver:
-    """The files, directories and inner symbolic links in `directory`, with their modes; owners and times stay out.
-
-    The service must have written all its state to files when it answers a call, and write nothing while it has none.
-    What it keeps elsewhere, as `strays` tells, would be lost with the log, so there is no capture then. Hard links
-    and the extended attributes of users are kept, sockets and pipes are left out. So are the mode and the attributes of
-    `directory` itself.
-    """
-
-    name = "directory"
-    offline = True
-
-    def __init__(self, directory: Path, strays: Callable[[], Sequence[str]] = tuple, start_seconds: float = 0) -> None:
-        self._restore_seconds = restore_seconds(start_seconds)
-        self._directory = directory
-        self._strays = strays
-
-    def capture(self, sink: Sink) -> None:
-        """Write the archive. Raises `Misbehaviour` if a file lies elsewhere, or changes meanwhile (see `_stamps`)."""
-        deadline = Deadline()
-        if strays := self._strays():
-            what = f"the service writes {strays[0]} to its working directory, which no snapshot holds"
-            raise Misbehaviour(what, "have it write to OUTLIVE_STATE_DIR, or {dir} on its command line")
-        before = _stamps(self._directory)
-        names: dict[tuple[int, int], str] = {}
-        with tarfile.open(
-            fileobj=cast("IO[bytes]", _Output(sink, deadline)),
-            mode="w|",
-            bufsize=PIECE_BYTES,
-            format=tarfile.PAX_FORMAT,
-        ) as archive:
-            for path in walk(self._directory):
-                with contextlib.suppress(FileNotFoundError):
-                    _add(archive, path, self._directory, names)
-        # All at once, not file by file: SQLite moves what is in its log to the database when the last reader goes.
-        if changed := _stamps(self._directory) ^ before:
-            raise Misbehaviour(f"the service writes to {min(changed)[0]} between two ordered calls")
-
-    def restore(self, size: int, pieces: Iterator[bytes]) -> None:
-        """Make a new directory of the archive, and put it into the place of the old one."""
-        fresh = self._directory.with_name(self._directory.name + ".restoring")
-        old = self._directory.with_name(self._directory.name + ".replaced")
-        for leftover in (fresh, old):
-            remove_tree(leftover)
-        fresh.mkdir(parents=True)
-        try:
-            with _archive(Deadline(self._restore_seconds).watch(pieces)) as archive:
-                _extract(archive, fresh, self._directory.absolute())
-        except tarfile.TarError as error:
-            raise Misbehaviour(f"the state is no tar archive: {error}") from error
-        if exists(self._directory):
-            self._directory.rename(old)
-        fresh.rename(self._directory)
-        fsync_path(self._directory.parent)
-        remove_tree(old)
-
-
-def _archive(pieces: Iterator[bytes]) -> tarfile.TarFile:
-    source = cast("IO[bytes]", PiecesReader(pieces))
-    return tarfile.open(fileobj=source, mode="r|", bufsize=PIECE_BYTES)
-
-
-def _stamps(directory: Path) -> set[tuple[str, int, int]]:
-    """Return name, size and time of each file that holds something; readers of SQLite make and remove the others."""
-    stamps = set()
-    for path in walk(directory):
-        with contextlib.suppress(FileNotFoundError):
-            found = path.lstat()
-            if stat.S_ISREG(found.st_mode) and found.st_size and not path.name.endswith("-shm"):
-                stamps.add((path.relative_to(directory).as_posix(), found.st_size, found.st_mtime_ns))
-    return stamps
-
-
-def _add(archive: tarfile.TarFile, path: Path, root: Path, names: dict[tuple[int, int], str]) -> None:
-    """Add what is at `path`. `names` has the first name of each file with several, by its device and inode."""
-    found = path.lstat()
-    inode = found.st_dev, found.st_ino
-    info = tarfile.TarInfo(path.relative_to(root).as_posix())
-    if len(os.fsencode(info.name)) > NAME_BYTES_MAX:
-        what = f"the state holds a path of more than {NAME_BYTES_MAX} bytes, {info.name[:60]!r}..."
-        raise Misbehaviour(what, "remove it: it could not be put back")
-    info.mode = stat.S_IMODE(found.st_mode)
-    info.pax_headers = {_ATTRIBUTE + name.hex(): value.hex() for name, value in attributes(path).items()}
-    if stat.S_ISDIR(found.st_mode):
-        info.type = tarfile.DIRTYPE
-        archive.addfile(info)
-    elif stat.S_ISLNK(found.st_mode):
-        info.type, info.mode = tarfile.SYMTYPE, 0o777
-        info.linkname = _target(path, root)
-        if rest := _untidy_rest(path, root):
-            info.linkname, info.pax_headers = os.path.relpath(root, path.parent) + rest, {_ABSOLUTE: _AS_WRITTEN}
-        elif path.readlink().is_absolute():
-            info.pax_headers = {_ABSOLUTE: "1"}
-        if found.st_nlink > 1 and (first := names.setdefault(inode, info.name)) != info.name:
-            info.pax_headers = {**info.pax_headers, _SAME_AS: first}
-        archive.addfile(info)
-    elif inode in names:
-        info.type, info.linkname = tarfile.LNKTYPE, names[inode]
-        archive.addfile(info)
-    elif stat.S_ISREG(found.st_mode):
-        info.size = found.st_size
-        with path.open("rb") as file:
-            archive.addfile(info, file)
-        if found.st_nlink > 1:
-            names[inode] = info.name
-
-
-def _set_attributes(path: Path, member: tarfile.TarInfo) -> None:
-    for key, value in member.pax_headers.items():
-        if key.startswith(_ATTRIBUTE):
-            os.setxattr(path, b"user." + bytes.fromhex(key.removeprefix(_ATTRIBUTE)), bytes.fromhex(value))
-
-
-def _target(link: Path, root: Path) -> str:
-    """Return where a link leads, so that it does in another directory too. Raises Misbehaviour if that is elsewhere."""
-    target = os.readlink(link)  # pathlib would tidy it, and some services keep data there
-    # One that leaves and comes back by the directory's name would lead elsewhere in a restore, which has another.
-    leaves = os.path.normpath(link.parent.relative_to(root) / target).partition("/")[0] == ".."
-    if leaves or not _ends_inside(link, root):
-        raise Misbehaviour(
-            f"the state holds a link out of its directory, to {target!r}", "have the service copy the file"
-        )
-    inside = below(target, str(root))
-    return target if inside is None else os.path.relpath(f"{root}{inside}", link.parent)
-
-
-def _ends_inside(link: Path, root: Path) -> bool:
-    """Say whether a link leads into `root`. One that can't be followed to its end is judged by its text."""
-    if (end := real_path(link)) is not None:
-        return Path(end).is_relative_to(os.path.realpath(root))
-    return below(os.path.abspath(link.parent / os.readlink(link)), str(root)) is not None
-
-
-def _untidy_rest(link: Path, root: Path) -> str:
-    """Return what follows `root` in the text of a link, if tidying would change it and it stays inside.
-
-    A service may read that text. And ".." may come after a link which is changed later.
-    """
-    target = os.readlink(link)
-    rest = target.removeprefix(str(root)) if target.startswith(f"{root}/") else ""
-    leaves = os.path.normpath(f".{rest}").partition("/")[0] == ".."
-    return "" if leaves or os.path.normpath(target) == target else rest
-
-
-def _extract(archive: tarfile.TarFile, root: Path, later: Path) -> None:
-    """Make what the archive holds in `root`, which will be called `later`.
-
-    Symbolic links come last, so that nothing is written through one.
-    """
-    links: list[tarfile.TarInfo] = []
-    directories: list[tuple[Path, int]] = [(root, stat.S_IMODE(root.stat().st_mode))]
-    for member in archive:
-        path = root / _safe_name(member.name)
-        if member.isdir():
-            path.mkdir()
-            _set_attributes(path, member)
-            directories.append((path, member.mode))
-        elif member.issym():
-            links.append(member)
-        elif member.islnk():
-            path.hardlink_to(root / _safe_name(member.linkname))
-        elif member.isreg():
-            source = archive.extractfile(member)
-            assert source is not None
-            _write(path, source, member)
-        else:
-            raise Misbehaviour(f"the state holds {member.name!r}, which is neither file, directory nor link")
-    _make_links(links, root, later)
-    _join_links(links, root)
-    for path, mode in reversed(directories):
-        fsync_path(path)
-        path.chmod(mode & 0o7777)
-
-
-def _make_links(links: Sequence[tarfile.TarInfo], root: Path, later: Path) -> None:
-    names = {PurePosixPath(link.name) for link in links}
-    for link in links:
-        if not names.isdisjoint(PurePosixPath(link.name).parents):
-            raise Misbehaviour(f"the state holds {link.name!r}, which would be made through another link")
-        (root / link.name).symlink_to(link.linkname)
-    for link in links:
-        if not _ends_inside(root / link.name, root):
-            raise Misbehaviour(f"the state holds a link out of its directory, to {link.linkname!r}")
-    for link in links:
-        if _ABSOLUTE in link.pax_headers:
-            parent = (later / link.name).parent
-            target = os.path.normpath(parent / link.linkname)
-            if link.pax_headers[_ABSOLUTE] == _AS_WRITTEN:
-                target = f"{later}{link.linkname.removeprefix(os.path.relpath(later, parent))}"
-            if not Path(os.path.normpath(target)).is_relative_to(os.path.normpath(later)):
-                raise Misbehaviour(f"the state holds a link out of its directory, to {link.linkname!r}")
-            (root / link.name).unlink()
-            (root / link.name).symlink_to(target)
-
-
-def _join_links(links: Sequence[tarfile.TarInfo], root: Path) -> None:
-    """Give a symbolic link its other names back. All texts are checked by now, so none may change by that."""
-    texts = {link.name: os.readlink(root / link.name) for link in links}
-    for link in links:
-        if (first := link.pax_headers.get(_SAME_AS)) is not None:
-            if first == link.name or texts.get(first) != texts[link.name]:
-                raise Misbehaviour(f"the state holds {link.name!r} as another name of {first!r}, which it can't be")
-            (root / link.name).unlink()
-            os.link(root / first, root / link.name, follow_symlinks=False)
-
-
-def _safe_name(name: str) -> PurePosixPath:
-    path = PurePosixPath(name)
-    if path.is_absolute() or ".." in path.parts or not path.parts:
-        raise Misbehaviour(f"the state holds the unsafe name {name!r}")
-    return path
-
-
-def _write(path: Path, source: IO[bytes], member: tarfile.TarInfo) -> None:
-    with path.open("xb") as file:
-        shutil.copyfileobj(source, file, PIECE_BYTES)
-        file.flush()
-        _set_attributes(path, member)
-        os.fchmod(file.fileno(), member.mode & 0o7777)
-        os.fsync(file.fileno())
-
-
-class _Output:
-    """A sink as the file that tarfile writes to, until the deadline."""
-
-    def __init__(self, sink: Sink, deadline: Deadline) -> None:
-        self._sink = sink
-        self._deadline = deadline
-
-    def write(self, data: bytes) -> int:
-        self._deadline.check()
-        self._sink.write(data)
-        return len(data)
+# --- pieces as a file -------------------------------------------------------------------------------------------------
 
 
 class PiecesReader:

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from outlive.durable import attributes, copy_tree, remove_tree, sync_file_system, walk
 from outlive.errors import StorageBroken
-from outlive.paths import exists, is_file, is_symlink, matching
+from outlive.paths import exists, is_file, is_symlink, matching, name_in
 
 CACHE = re.compile(r"__pycache__|\.(?:pytest|mypy|ruff|import_linter)_cache")
 """Directories that hold nothing but what can be made again. Another such name, as .session_cache, may hold state."""
@@ -128,7 +128,7 @@ def _files(directory: Path) -> dict[str, tuple[object, ...]]:
         for path in walk(directory, _is_cache) if exists(directory) else ():
             status = path.lstat()
             contents = () if stat.S_ISDIR(status.st_mode) else (status.st_size, status.st_mtime_ns)
-            found[str(path.relative_to(directory))] = status.st_mode, attributes(path), *contents
+            found[name_in(directory, path)] = status.st_mode, attributes(path), *contents
     except OSError as error:
         if error.errno != errno.ENAMETOOLONG:
             raise

@@ -24,7 +24,7 @@ from outlive.protocols.canonical import read_bytes
 from outlive.replica.answers import TRY_LATER
 from outlive.replica.calls import SERVER_TIMEOUT_SECONDS_MIN
 from outlive.replica.difference import Difference, with_sorted_keys
-from outlive.replica.drivers import FinalResponse
+from outlive.replica.drivers import FinalResponse, cut_after
 from outlive.replica.fatal_reads import FatalReads
 from outlive.replica.letters import MISSING_STATE, request_line
 from outlive.storage.manifest import HASH_BYTES, Sample, chunk_hash
@@ -167,14 +167,14 @@ class Samples:
         self.fatal.sending(_line(request))
         began_at, body = time.monotonic(), bytearray()
         try:
-            with socket.create_connection(self._address, seconds) as connection:
+            with socket.create_connection(self._address, seconds) as connection, cut_after(seconds, connection):
                 connection.sendall(_LEFT_OUT.sub(b"", request))
                 with FinalResponse(connection) as response:
                     response.begin()
                     while piece := response.read1(limits.RESPONSE_BODY_BYTES_MAX - len(body)):
                         body += piece
-                        if time.monotonic() > began_at + seconds:
-                            raise TimeoutError
+                    if time.monotonic() >= began_at + seconds:
+                        raise TimeoutError
                     if response.length and len(body) < limits.RESPONSE_BODY_BYTES_MAX:
                         raise http.client.IncompleteRead(b"")  # which `read1` does not; the service may be killed
         except OSError, http.client.HTTPException:

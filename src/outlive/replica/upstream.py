@@ -81,7 +81,8 @@ class Upstream:
         self._events_seconds_max = events_seconds_max
         self._loop = asyncio.get_running_loop()
         self._with_room: list[Connection] = []
-        """Connections that had room for a call when last used, and may have closed since. The last is used next."""
+        """Those that had room when last used, or have become idle. The last is used next. It may have closed or been
+        retired since, so `_start` checks; a retired one that is idle is closed, too."""
         self._full: dict[Connection, None] = {}
         """Those without, in the order in which they came to be so."""
         self._connecting: dict[asyncio.Task[None], float] = {}
