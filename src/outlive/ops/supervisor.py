@@ -123,6 +123,9 @@ class Supervisor:
         self.info = RunInfo(
             os.getpid(), self._cluster.cluster, f"http://{HOST}:{plan.front}", f"http://{HOST}:{plan.admin}"
         )
+        self._prepare_to_run()
+
+    def _prepare_to_run(self) -> None:
         self._told: dict[str, dict[str, Any]] = {}
         self._heard: dict[str, int | None] = {}
         self._waiting: list[Callable[[], None]] = []
