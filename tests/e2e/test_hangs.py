@@ -115,3 +115,24 @@ def test_steady_reads_hold_no_export_up_at_a_server_of_one_connection(clusters: 
         eventually(lambda: reader.ask("GET", "/old") and "index=1" in cluster.log(), 30, "it is taken, or fails", 0.01)
         assert written.result().status == 200
     assert "checkpoint failed" not in cluster.log()
+
+
+ENDS_AT_A_DELETED_ITEM = """
+let item = {name: "one"}
+require("http").createServer(async (request, response) => {
+  const body = Buffer.concat(await request.toArray())
+  if (request.method == "DELETE") item = null
+  if (request.method == "PUT") item = JSON.parse(body)
+  response.end(request.url == "/name" ? item.name : JSON.stringify(item))
+}).listen(process.env.PORT, process.env.HOST)
+"""
+
+
+def test_a_sample_read_that_has_come_to_end_the_service_costs_no_last_snapshot(clusters: Clusters) -> None:
+    cluster = clusters.start(("node", "-e", ENDS_AT_A_DELETED_ITEM), "--replicas", "1", "--snapshot", "http")
+    with Client(cluster.urls()[0]) as client:
+        assert client.ask("GET", "/name").body == b"one"
+        assert client.ask("DELETE", "/").status == 200
+    assert cluster.stop() == 0
+    assert "request=GET /name" in cluster.log()
+    assert "the last snapshot was taken after all writes" in cluster.log()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from tests.replica.parts import Request, TinyService, http
+from tests.replica.parts import Request, TinyService, hang_up, http
 from tests.storage.made import CLUSTER, made
 
 from outlive import limits
@@ -38,6 +38,18 @@ async def pages() -> AsyncIterator[Pages]:
 
 def get(target: str) -> Call:
     return Call(b"GET", f"GET {target} HTTP/1.1\r\nHost: service\r\nAccept-Encoding: gzip\r\n".encode(), b"")
+
+
+async def test_a_read_that_got_no_answer_does_not_come_back_with_a_restore(pages: Pages, tmp_path: Path) -> None:
+    samples, heads = Samples(pages.address), [get("/deleted").head, get("/kept").head]
+    snapshot = made(SnapshotStore(tmp_path, CLUSTER), 10)
+    snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=tuple(Sample(head, b"") for head in heads))
+    samples.inherit(snapshot)
+    pages.answer = hang_up
+    assert (await asyncio.to_thread(samples.take, 11), samples.given_up) == ((), 1)
+    pages.answer = pages.serve
+    samples.inherit(snapshot)
+    assert [sample.head for sample in await asyncio.to_thread(samples.take, 11)] == heads[1:]
 
 
 def test_peers_are_told_once_of_the_newest_reads() -> None:

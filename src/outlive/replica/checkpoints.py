@@ -38,7 +38,7 @@ log = structlog.get_logger(room="replica")
 
 LEFT_OUT_MAX = 32
 PUT_OFF = "the service keeps being rebuilt before a checkpoint is complete, so the next ones are left out"
-PUT_OFF_HINT = "unless `outlive deadletter list` names the cause, see whether its export ends or hangs it"
+PUT_OFF_HINT = "unless `outlive deadletter list` names the cause, see whether its export or a sample read ends it"
 
 
 class Schedule(NamedTuple):
@@ -177,7 +177,20 @@ class Checkpoints:
         """Take one more, out of turn, where the log ends: then nothing has to be executed again at the next start.
 
         `at_end` says whether all that was ordered is applied. Waits while the log still grows, which may be for ever.
+        If a sample read has ended the service, the next one is tried without it.
         """
+        given_up = self._reads_given_up
+        while not await self._try_last(at_end) and given_up < self._reads_given_up:
+            given_up = self._reads_given_up
+            self._applier.holds -= 1
+            self._applier.advance()
+
+    @property
+    def _reads_given_up(self) -> int:
+        return self.samples.given_up if self.samples else 0
+
+    async def _try_last(self, at_end: Callable[[], bool]) -> bool:
+        """Hold the applier, and say whether there is a snapshot where it stands."""
         applied: Index | None = None
         while not at_end() or applied != self._applier.applied or self.under_way:
             applied = self._applier.applied
@@ -185,13 +198,14 @@ class Checkpoints:
         self._applier.holds += 1  # what is ordered from now on is for the next start
         if self._halted:
             log.warning("no last snapshot is taken, since writes are refused", hint="a deploy needs one: drop first")
-            return
+            return False
         if not self.has_snapshot_at(applied):
             self._begin(self._applier.stretch)
             if self._task is not None:
                 await self._task
-        if self.has_snapshot_at(applied):
+        if is_taken := self.has_snapshot_at(applied):
             log.info("the last snapshot was taken after all writes", index=applied)
+        return is_taken
 
     def give_up_last(self, end: Index) -> None:
         """Learn that the time for the last one has run out, and that the log has this `end`."""
@@ -249,7 +263,8 @@ class Checkpoints:
             log.info("checkpoint", index=snapshot.index, bytes=snapshot.size, held_seconds=round(self._held_seconds, 4))
             self.on_taken(snapshot)
         else:
-            log.info("checkpoint dropped: the service is rebuilt, or writes are refused", index=facts.base.index)
+            why = "writes are refused" if self._halted else "the service or its snapshots were replaced meanwhile"
+            log.info("checkpoint dropped", index=facts.base.index, why=why)
 
     async def _written(self, facts: Facts, stretch: int) -> Snapshot | None:
         """Return a new snapshot; None if the service may have been another one by the time its state was read."""

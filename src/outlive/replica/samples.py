@@ -5,6 +5,15 @@ back from JSON as strings: either service gives out the very bytes that it was g
 
 So a snapshot holds some reads with the digests of their answers. Replicas tell each other which reads they have seen,
 or a copy without clients would have none. A `contract` service gets no sample reads (`ops/compose.py` says why).
+
+    a read is in       since                                   until                          after a rebuild
+    `_untold`          a client got 200 for it                 the peers are told             it stays
+    `_recent`          it was told, heard, or in a restore     newer come, or it is unsteady  a restore adds its own
+    `_pinned`          it has shown lost state                 it gets no answer              it stays
+    `_unanswered`      it got no answer at a checkpoint        newer ones come                no restore adds it
+    `fatal`            the service kept failing soon after it  a client gets 200 for it       it is not sent
+
+The first three are sampled. Only snapshots outlast the sidecar, and `misread`, which names the pinned one.
 """
 
 import contextlib
@@ -34,6 +43,8 @@ from outlive.types import Call, Index
 log = structlog.get_logger(room="replica")
 
 ANSWER, KEY_ORDER, NO_ANSWER = "its answer", "the order of its keys", "which gets no answer"
+GIVEN_UP = "a read that a client once sent got no answer at a checkpoint, so it is no longer a sample"
+GIVEN_UP_HINT = "if the service has just ended, see whether that request ends it"
 _TURNED_AWAY = (302, 303, 307, 401, 403, 429)
 """A session may have expired since, which says nothing of the state."""
 _NOT_UP = (0, 502, 503, 504)
@@ -70,6 +81,9 @@ class Samples:
         """Heads by their request line, the newest last."""
         self._untold: dict[bytes, bytes] = {}
         self._pinned = b""
+        self._unanswered: dict[bytes, bytes] = {}
+        self.given_up = 0
+        """How often a read got no answer at a checkpoint. The next one does without it."""
 
     def note(self, call: Call) -> None:
         """Remember a read that a client got 200 for."""
@@ -91,7 +105,8 @@ class Samples:
     def inherit(self, snapshot: Snapshot) -> None:
         """Remember the reads of a snapshot that is restored, or the next one would have none."""
         for sample in reversed(snapshot.manifest.samples):  # it has the newest first
-            _keep(self._recent, sample.head)
+            if _line(sample.head) not in self._unanswered:
+                _keep(self._recent, sample.head)
 
     def pin(self, head: bytes) -> None:
         """Keep sampling a read that has shown lost state, even if no client sends it again: the mend may be wrong."""
@@ -99,7 +114,7 @@ class Samples:
 
     def take(self, index: Index) -> tuple[Sample, ...]:
         """Return the reads that the service, which rests at `index`, answers the same twice. Blocks."""
-        samples, until = [], time.monotonic() + limits.SAMPLING_SECONDS_MAX
+        samples, until, given_up = [], time.monotonic() + limits.SAMPLING_SECONDS_MAX, self.given_up
         for head in dict.fromkeys([self._pinned, *reversed((self._recent | self._untold).values())]):
             if not head or not self._may_ask(head) or time.monotonic() > until:
                 continue
@@ -107,12 +122,20 @@ class Samples:
             status, digest = self._ask(request, limits.SAMPLE_SECONDS_MAX)
             if status == 200 and self._ask(request, limits.SAMPLE_SECONDS_MAX) == (status, digest):
                 samples.append(Sample(head, digest))
+            elif not status and given_up == self.given_up:  # after the first, the service may be gone
+                self._give_up(head)
             elif head != self._pinned:
-                self._recent.pop(_line(head), None)  # it may hang the service, or end it
-            elif not status:
-                self._pinned = b""
                 self._recent.pop(_line(head), None)
         return tuple(samples)
+
+    def _give_up(self, head: bytes) -> None:
+        """It may hang the service, or end it, now that what it asks for is deleted."""
+        log.warning(GIVEN_UP, request=request_line(head), hint=GIVEN_UP_HINT)
+        self.given_up += 1
+        self._pinned = b"" if head == self._pinned else self._pinned
+        self._recent.pop(_line(head), None)
+        self._untold.pop(_line(head), None)
+        _keep(self._unanswered, head)
 
     def differing(self, snapshot: Snapshot) -> Difference | None:
         """Return the first of a snapshot's reads that the service now gives another answer to. Blocks."""
