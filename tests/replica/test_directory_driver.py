@@ -334,3 +334,10 @@ def test_nothing_is_asked_at_a_port_that_another_program_shares(looks: tuple[boo
             captured(driver)
         with listener.accept()[0] as served:
             assert served.recv(1) == b""
+
+
+def test_a_link_that_leaves_by_another_and_comes_back_is_refused_before_a_restore_would(tmp_path: Path) -> None:
+    (tmp_path / "here").symlink_to(".")
+    (tmp_path / "link").symlink_to(f"here/../{tmp_path.name}/file")
+    with pytest.raises(Misbehaviour, match="a link out of its directory"):
+        captured(DirectoryDriver(tmp_path))

@@ -15,7 +15,7 @@ from tests.replica.parts import Request, TinyService, free_address, hang, http, 
 
 from outlive import limits
 from outlive.addresses import split_address
-from outlive.replica.heartbeat import Heartbeat, cut, gives_sign, lack, listens, missing_sign
+from outlive.replica.heartbeat import NO_ANSWER, Heartbeat, cut, gives_sign, lack, listens, missing_sign
 
 APP = """
 async def asgi(scope, receive, send):
@@ -333,3 +333,9 @@ async def test_a_refused_connection_is_a_missed_sign() -> None:
     async with beating(Heartbeat(free_address(), "/ready", lambda: True, never)) as heartbeat:
         await until(lambda: heartbeat.hung)
         assert not await heartbeat.is_silent_now()
+
+
+async def test_early_hints_are_no_answer(service: TinyService, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "SERVICE_SIGN_SECONDS_MAX", 0.1)
+    service.answer = raw(b"HTTP/1.1 103 Early Hints\r\n\r\n")
+    assert (await missing_sign(*split_address(service.address), "/ready")).endswith(NO_ANSWER)

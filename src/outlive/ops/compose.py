@@ -303,6 +303,7 @@ def copy(
 def copy_paths(config: SidecarConfig) -> re.Pattern[bytes] | None:
     """What matches the directory of any copy, given that of this one. It is cut out of answers before they are hashed.
 
+    With mounts that is `/run/outlive`. Without, r2 in `/data/r2/place` has `/data/r1`, `/data/r2` and so on cut out.
     The operator has to see that they differ by the replica's name at most, or equal answers may get other digests.
     """
     if (own := place_of(config).directory) is None:

@@ -148,12 +148,19 @@ def _target(link: Path, root: Path) -> str:
     target = os.readlink(link)  # pathlib would tidy it, and some services keep data there
     # One that leaves and comes back by the directory's name would lead elsewhere in a restore, which has another.
     leaves = os.path.normpath(link.parent.relative_to(root) / target).partition("/")[0] == ".."
-    if leaves or not _ends_inside(link, root):
+    if leaves or _leaves_by_a_link(link, root) or not _ends_inside(link, root):
         raise Misbehaviour(
             f"the state holds a link out of its directory, to {target!r}", "have the service copy the file"
         )
     inside = below(target, str(root))
     return target if inside is None else os.path.relpath(f"{root}{inside}", link.parent)
+
+
+def _leaves_by_a_link(link: Path, root: Path) -> bool:
+    """Say whether a ".." in a relative link leads out, as in `here/..` where `here` leads to the directory itself."""
+    target, real_root = PurePosixPath(os.readlink(link)), os.path.realpath(root)
+    steps = (real_path(link.parent / step) for step in target.parents if step.name == "..")
+    return not target.is_absolute() and any(step and not Path(step).is_relative_to(real_root) for step in steps)
 
 
 def _ends_inside(link: Path, root: Path) -> bool:

@@ -240,11 +240,13 @@ class Failures:
         return f"{why} to {request_line(command.head)}, command {index}, which was answered before: {hint}"
 
     def _distrust_index(self, *, was_cut_off: bool = False) -> None:
-        """A `contract` service lives, and does not answer what another copy does: it may have stored just the index.
+        """Decide whether a `contract` service that lives, and gave no answer, may have stored just the index.
 
-        A handler that `was_cut_off` may have refused the call for that, and the peers' answers may be still to come.
-        Otherwise, if no copy has answered, the command is to blame, and all are taken at their word. So is one
-        that can't be emptied: a stall of its disk would keep it out until an operator comes.
+        the first row that holds     its index is   because
+        it can't be emptied          believed       a stall of its disk would keep it out until an operator comes
+        the call `was_cut_off`       distrusted     its handler may have refused for that; peers may yet answer
+        a copy has answered          distrusted     the fault is this copy's
+        none has                     believed       the command is to blame
         """
         agreement, index = self._majority.agreement, self._applier.current_index
         may_differ = index and (was_cut_off or agreement.has_answer(index) or agreement.peers_answers(index))

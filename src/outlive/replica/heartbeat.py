@@ -123,7 +123,7 @@ async def _status(
                 line = await reader.readline()
             while await reader.read(PIECE_BYTES):
                 continue  # a service that can't send all of its answer might complain in its log
-    return line[9:12].decode("latin-1") if line.startswith(b"HTTP/1.") else ""
+    return line[9:12].decode("latin-1") if line.startswith(b"HTTP/1.") and line[9:10] != b"1" else ""
 
 
 async def lack(host: str, port: int, ready: str, *, must_react: bool = False) -> str:
