@@ -262,22 +262,22 @@ class TestHello:
     HELLO = wire.Hello(*NAMES, "r2:7101", bytes(range(16)), 4, b"12345678", 5)
 
     def test_golden(self) -> None:
-        golden = b"\x9d\xc4\x07outlive\x09\xa4bank\x01\x02\x03\xa7r2:7101"
+        golden = b"\x9d\xc4\x07outlive\x0a\xa4bank\x01\x02\x03\xa7r2:7101"
         golden += b"\xc4\x10" + bytes(range(16)) + b"\x04\xc4\x0812345678\x05\x00\xa0"
         assert self.HELLO.encode() == golden
         assert wire.Hello.decode(golden) == self.HELLO
 
     def test_golden_refusal(self) -> None:
         refusal = wire.Hello(*self.NAMES, refusal=wire.Refusal.REMOVED, why="gone")
-        golden = b"\x9d\xc4\x07outlive\x09\xa4bank\x01\x02\x03\xa0\xc4\x00\x00\xc4\x00\x00\x02\xa4gone"
+        golden = b"\x9d\xc4\x07outlive\x0a\xa4bank\x01\x02\x03\xa0\xc4\x00\x00\xc4\x00\x00\x02\xa4gone"
         assert refusal.encode() == golden
         assert wire.Hello.decode(golden) == refusal
 
     def test_another_version_is_refused_by_name(self) -> None:
         first = b"\x96\xc4\x07outlive\x01\xa4bank\x01\x02\x03"
-        with pytest.raises(Misbehaviour, match="version 1, this replica 9"):
+        with pytest.raises(Misbehaviour, match="version 1, this replica 10"):
             wire.Hello.decode(first)
-        with pytest.raises(Misbehaviour, match="version 10, this replica 9"):
+        with pytest.raises(Misbehaviour, match="version 10, this replica 10"):
             wire.Hello.decode(msgspec.structs.replace(self.HELLO, version=10).encode())
 
     def test_fields_of_later_releases_are_passed_over(self) -> None:

@@ -161,6 +161,8 @@ class Channel(enum.IntEnum):
     """While copies may differ: reads that one of them answers for all."""
     LOG = 7
     """One digest over all slots of the log."""
+    REACHED = 8
+    """By requests: which peers a replica hears."""
 
 
 _CHANNEL_CHECKSUMS = {channel: crc32(bytes((channel,))) for channel in Channel}
@@ -214,7 +216,7 @@ class FrameReader:
 # --- greeting --------------------------------------------------------------------------------------------------------
 
 WIRE_MAGIC = b"outlive"
-WIRE_VERSION = 9
+WIRE_VERSION = 10
 
 STORE_ID_BYTES = 16
 NONCE_BYTES = 16

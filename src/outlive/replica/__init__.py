@@ -7,7 +7,7 @@ ago; `reads` holds calls that stay off the log until their read barrier; `upstre
 `listeners` who of it listens, `processes` ends all that it has started, `heartbeat` tells whether it lives; `recovery`
 brings a dead or lagging copy back by its `starter`, `failures` says what follows from an end or a hang, and an
 `inquest` finds the command that it keeps dying after; `rebuilds` counts how often a copy differs, unless it may be
-`loading`; `quorum_watch` knows whether a majority answers, and a `stuck_leader` hands over.
+`loading`; `quorum_watch` knows whether a majority answers, and `connectivity` who should lead.
 
 `majority` holds this copy to what the others answer: `agreement` compares digests of `answers`, which `peers` tell and
 a `kept_ledger` remembers, however the `voters` change. `suspects` tries and reports the commands that fail here.

@@ -38,11 +38,6 @@ class Voters:
         """Whether enough peers were heard in this life to outvote this replica's clock."""
         return len(self._peers) >= len(self._ahead.electorate.voters) // 2
 
-    def who_answered(self, index: Index) -> list[ReplicaId]:
-        """Return the current voters that have told an answer to a command which is not agreed yet."""
-        lasts = {replica: peer.told.last for replica, peer in self._peers.items()} | {self._me: self._ledger.last}
-        return [voter for voter in self._ahead.electorate.voters if lasts.get(voter, 0) >= index]
-
     def may_contradict(self, index: Index, digest: bytes, reported: Mapping[ReplicaId, bytes]) -> bool:
         """Say whether earlier voters may have agreed on another answer than `digest`. The log has those `reported`.
 

@@ -58,6 +58,7 @@ from outlive.paths import exists
 from outlive.replica.answers_directory import SINGLE_USE
 from outlive.replica.apply import Applier
 from outlive.replica.checkpoints import Checkpoints, Schedule
+from outlive.replica.connectivity import Connectivity
 from outlive.replica.desk import ID_BYTES, AnswerDesk, World
 from outlive.replica.drill import Drill, Stage
 from outlive.replica.drill_verdict import not_taken_back
@@ -72,7 +73,6 @@ from outlive.replica.reads import Reads
 from outlive.replica.recovery import Recovery
 from outlive.replica.restore import Restorer
 from outlive.replica.service import Service
-from outlive.replica.stuck_leader import hand_over_when_stuck
 from outlive.replica.transfer import Transfer
 from outlive.replica.trimming import Trimmer
 from outlive.replica.tunnels import Tunnels
@@ -116,7 +116,7 @@ class Copy:
         observe: Callable[[float], None],
     ) -> None:
         self.service = service
-        self._ordering, self._me, self._rng = ordering, options.me, world.rng
+        self._ordering = ordering
         address, http = options.address, options.http
         self.lane = Upstream(address, http, 1, depth=options.pipeline, seconds_max=options.call_seconds)
         events_max = limits.EVENTS_SECONDS_MAX
@@ -170,6 +170,12 @@ class Copy:
         self.one_copy = OneCopy(options.me, others, majority, reads, lambda: self.recovery.ready, new_id)
         mesh.subscribe(Channel.READS, self.one_copy.on_message)
         self.desk.pass_on = self.one_copy.pass_on
+        self._connectivity = self._tell_connectivity(options.me, mesh)
+
+    def _tell_connectivity(self, me: ReplicaId, mesh: Transport) -> Connectivity:
+        made = Connectivity(me, self._ordering, MeshChannel(mesh, Channel.REACHED), lambda: self.applier.running)
+        mesh.subscribe(Channel.REACHED, made.on_message)
+        return made
 
     def _keep_snapshots(
         self, saving: Saving, mesh: Transport, reads: Reads, options: CopyOptions, world: World
@@ -257,7 +263,7 @@ class Copy:
         more = [part.run() for part in (self.transfer, self.drill) if part is not None]
         if self._grace is not None:
             more.append(self._grace.run(lambda: self.applier.mark, lambda: self.recovery.ready))
-        more.append(hand_over_when_stuck(self._me, self._ordering, self.majority.agreement, self._rng))
+        more.append(self._connectivity.run())
         logs, histories = self.majority.logs, self.majority.histories
         more += logs.run(self._log_channel), logs.end_if_split(), histories.run(self._history_channel)
         return [self.recovery.run(), self.heartbeat.run(), self.trimmer.run(), self.one_copy.run(), *more]

@@ -1,4 +1,4 @@
-"""A leader that keeps working copies from a majority hands over: real replicas, with links that are cut."""
+"""The lead goes to whoever reaches the most: real replicas, with links that are cut."""
 
 from contextlib import closing
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 import msgspec
 import pytest
 from tests.e2e.harness import Client, PersistentClient, add
-from tests.faults.lab import Lab
+from tests.faults.lab import Lab, running
 from tests.faults.network import Fault, between
 
 from outlive.config import Consensus, SidecarConfig
@@ -56,7 +56,7 @@ def test_the_lead_goes_to_a_replica_whose_service_works(tmp_path: Path) -> None:
         assert lab.leader() not in (leader, third)
 
 
-def test_a_leader_stays_if_no_other_service_works(tmp_path: Path) -> None:
+def test_a_leader_stays_if_nobody_reaches_more(tmp_path: Path) -> None:
     with closing(BreakableLab(tmp_path)) as lab, lab.up():
         leader = lab.leader()
         dead, broken = lab.others(leader)
@@ -65,3 +65,13 @@ def test_a_leader_stays_if_no_other_service_works(tmp_path: Path) -> None:
         with Client(lab.url(leader)) as client:
             assert client.ask("POST", "/integer", add(1)).code == "outcome_unknown"
         assert "hands over" not in lab.log(leader)
+
+
+def test_clients_of_a_replica_that_is_cut_off_from_the_leader_are_served_again(tmp_path: Path) -> None:
+    with running(tmp_path) as lab:
+        leader = lab.leader()
+        cut_off, bridge = lab.others(leader)
+        lab.network.impose(Fault.DROP, between([leader], [cut_off]))
+        with PersistentClient([lab.url(cut_off)]) as client:
+            assert client.write("/integer", add(1), seconds_max=20).value == 1
+        assert lab.leader() == bridge
