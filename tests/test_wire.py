@@ -277,8 +277,8 @@ class TestHello:
         first = b"\x96\xc4\x07outlive\x01\xa4bank\x01\x02\x03"
         with pytest.raises(Misbehaviour, match="version 1, this replica 10"):
             wire.Hello.decode(first)
-        with pytest.raises(Misbehaviour, match="version 10, this replica 10"):
-            wire.Hello.decode(msgspec.structs.replace(self.HELLO, version=10).encode())
+        with pytest.raises(Misbehaviour, match="version 11, this replica 10"):
+            wire.Hello.decode(msgspec.structs.replace(self.HELLO, version=11).encode())
 
     def test_fields_of_later_releases_are_passed_over(self) -> None:
         longer = bytearray(self.HELLO.encode() + b"\x07")
