@@ -341,3 +341,11 @@ def test_a_link_that_leaves_by_another_and_comes_back_is_refused_before_a_restor
     (tmp_path / "link").symlink_to(f"here/../{tmp_path.name}/file")
     with pytest.raises(Misbehaviour, match="a link out of its directory"):
         captured(DirectoryDriver(tmp_path))
+
+
+def test_such_a_link_comes_back_tidied_if_it_is_absolute(tmp_path: Path) -> None:
+    (root := tmp_path / "state").mkdir()
+    (root / "here").symlink_to(".")
+    (root / "link").symlink_to(f"{root}/here/../state/file")
+    restore(DirectoryDriver(root), captured(DirectoryDriver(root)))
+    assert (root / "link").readlink() == root / "file"

@@ -146,9 +146,7 @@ def _set_attributes(path: Path, member: tarfile.TarInfo) -> None:
 def _target(link: Path, root: Path) -> str:
     """Return where a link leads, so that it does in another directory too. Raises Misbehaviour if that is elsewhere."""
     target = os.readlink(link)  # pathlib would tidy it, and some services keep data there
-    # One that leaves and comes back by the directory's name would lead elsewhere in a restore, which has another.
-    leaves = os.path.normpath(link.parent.relative_to(root) / target).partition("/")[0] == ".."
-    if leaves or _leaves_by_a_link(link, root) or not _ends_inside(link, root):
+    if (not os.path.isabs(target) and _leaves(link.parent, target, root)) or not _ends_inside(link, root):
         raise Misbehaviour(
             f"the state holds a link out of its directory, to {target!r}", "have the service copy the file"
         )
@@ -156,11 +154,15 @@ def _target(link: Path, root: Path) -> str:
     return target if inside is None else os.path.relpath(f"{root}{inside}", link.parent)
 
 
-def _leaves_by_a_link(link: Path, root: Path) -> bool:
-    """Say whether a ".." in a relative link leads out, as in `here/..` where `here` leads to the directory itself."""
-    target, real_root = PurePosixPath(os.readlink(link)), os.path.realpath(root)
-    steps = (real_path(link.parent / step) for step in target.parents if step.name == "..")
-    return not target.is_absolute() and any(step and not Path(step).is_relative_to(real_root) for step in steps)
+def _leaves(start: Path, way: str, root: Path) -> bool:
+    """Say whether a relative `way` from `start` leads out of `root`, if only to come back by its name.
+
+    It would lead elsewhere in a restore, which has another name. `here/..` leaves if `here` is a link to `root`.
+    """
+    if os.path.normpath(start.relative_to(root) / way).partition("/")[0] == "..":
+        return True
+    steps = (real_path(start / step) for step in PurePosixPath(way).parents if step.name == "..")
+    return any(step and not Path(step).is_relative_to(os.path.realpath(root)) for step in steps)
 
 
 def _ends_inside(link: Path, root: Path) -> bool:
@@ -177,8 +179,7 @@ def _untidy_rest(link: Path, root: Path) -> str:
     """
     target = os.readlink(link)
     rest = target.removeprefix(str(root)) if target.startswith(f"{root}/") else ""
-    leaves = os.path.normpath(f".{rest}").partition("/")[0] == ".."
-    return "" if leaves or os.path.normpath(target) == target else rest
+    return "" if _leaves(root, f".{rest}", root) or os.path.normpath(target) == target else rest
 
 
 def _extract(archive: tarfile.TarFile, root: Path, later: Path) -> None:
