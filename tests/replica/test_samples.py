@@ -52,6 +52,20 @@ async def test_a_read_that_got_no_answer_does_not_come_back_with_a_restore(pages
     assert [sample.head for sample in await asyncio.to_thread(samples.take, 11)] == heads[1:]
 
 
+@pytest.mark.parametrize("answers_left", [0, 1])
+async def test_a_read_that_ends_the_service_takes_no_other_along(pages: Pages, answers_left: int) -> None:
+    """It may end it at once, or right after its answer. No snapshot has the others, so no restore brings them back."""
+
+    async def end(request: Request, writer: asyncio.StreamWriter) -> None:
+        await (pages.serve if len(pages.got) <= answers_left else hang_up)(request, writer)
+
+    samples, pages.answer = Samples(pages.address), end
+    samples.hear([get("/kept").head, get("/fatal").head])
+    assert (await asyncio.to_thread(samples.take, 1), samples.given_up) == ((), 1)
+    pages.answer = pages.serve
+    assert [sample.head for sample in await asyncio.to_thread(samples.take, 1)] == [get("/kept").head]
+
+
 def test_peers_are_told_once_of_the_newest_reads() -> None:
     samples, calls = Samples("127.0.0.1:1"), [get(f"/{number}") for number in range(20)]
     calls.append(Call(b"GET", get("/mine").head + b"Cookie: %b\r\n" % (b"x" * 15_000), b""))

@@ -271,7 +271,7 @@ class Applier:
 
         it waits for       since                                  until
         `ahead.known`      the command is delivered               the notes in the log are read that far
-        `holds`            a read, a stop or a stand-in needs it  the read is answered; else for good
+        `holds`            a read, a stop or a stand-in needs it  the read is answered, or the stop tries again
         `until`            the inquest has the service rest       the inquest goes on
         `_quiet`           a checkpoint is due                    `resume`
         `_troubled`        a call has failed                      `settle`, or a rebuild

@@ -182,7 +182,7 @@ class Checkpoints:
         given_up = self._reads_given_up
         while not await self._try_last(at_end) and given_up < self._reads_given_up:
             given_up = self._reads_given_up
-            self._applier.holds -= 1
+            self._applier.holds -= 1  # the hold of that try: the rebuild has to replay
             self._applier.advance()
 
     @property

@@ -13,6 +13,7 @@ or a copy without clients would have none. A `contract` service gets no sample r
     `_unanswered`      it got no answer at a checkpoint        newer ones come                no restore adds it
     `fatal`            the service kept failing soon after it  a client gets 200 for it       it is not sent
 
+A read that gets no answer is given up at once. `fatal` is for those that the service answers, and fails soon after.
 The first three are sampled. Only snapshots outlast the sidecar, and `misread`, which names the pinned one.
 """
 
@@ -44,7 +45,7 @@ log = structlog.get_logger(room="replica")
 
 ANSWER, KEY_ORDER, NO_ANSWER = "its answer", "the order of its keys", "which gets no answer"
 GIVEN_UP = "a read that a client once sent got no answer at a checkpoint, so it is no longer a sample"
-GIVEN_UP_HINT = "if the service has just ended, see whether that request ends it"
+GIVEN_UP_HINT = "if that request ends the service, mend it; until then, name it with --snapshot-ignore"
 _TURNED_AWAY = (302, 303, 307, 401, 403, 429)
 """A session may have expired since, which says nothing of the state."""
 _NOT_UP = (0, 502, 503, 504)
@@ -113,16 +114,23 @@ class Samples:
         self._pinned = head
 
     def take(self, index: Index) -> tuple[Sample, ...]:
-        """Return the reads that the service, which rests at `index`, answers the same twice. Blocks."""
-        samples, until, given_up = [], time.monotonic() + limits.SAMPLING_SECONDS_MAX, self.given_up
+        """Return the reads that the service, which rests at `index`, answers the same twice. Blocks.
+
+        Only the first that gets no answer is given up. The service may be gone then, and the next checkpoint needs the
+        others: without them, a deploy would go ahead from an export that forgets state.
+        """
+        samples, until, may_be_gone = [], time.monotonic() + limits.SAMPLING_SECONDS_MAX, False
         for head in dict.fromkeys([self._pinned, *reversed((self._recent | self._untold).values())]):
             if not head or not self._may_ask(head) or time.monotonic() > until:
                 continue
             request = read_bytes(head, index, b"")
-            status, digest = self._ask(request, limits.SAMPLE_SECONDS_MAX)
-            if status == 200 and self._ask(request, limits.SAMPLE_SECONDS_MAX) == (status, digest):
+            first = self._ask(request, limits.SAMPLE_SECONDS_MAX)
+            status, digest = self._ask(request, limits.SAMPLE_SECONDS_MAX) if first[0] == 200 else first
+            if status == 200 and first == (status, digest):
                 samples.append(Sample(head, digest))
-            elif not status and given_up == self.given_up:  # after the first, the service may be gone
+            elif may_be_gone:
+                continue
+            elif may_be_gone := not status:
                 self._give_up(head)
             elif head != self._pinned:
                 self._recent.pop(_line(head), None)
