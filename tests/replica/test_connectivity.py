@@ -1,5 +1,6 @@
 """The lead goes to whoever reaches the most: real replicas, with links that are cut."""
 
+import subprocess
 from contextlib import closing
 from pathlib import Path
 
@@ -7,7 +8,7 @@ import msgspec
 import pytest
 from tests.e2e.harness import Client, PersistentClient, add
 from tests.faults.lab import Lab, running
-from tests.faults.network import Fault, between
+from tests.faults.network import Fault, between, host
 
 from outlive.config import Consensus, SidecarConfig
 
@@ -67,11 +68,17 @@ def test_a_leader_stays_if_nobody_reaches_more(tmp_path: Path) -> None:
         assert "hands over" not in lab.log(leader)
 
 
-def test_clients_of_a_replica_that_is_cut_off_from_the_leader_are_served_again(tmp_path: Path) -> None:
+@pytest.mark.parametrize("one_way", [False, True])
+def test_clients_of_a_replica_that_is_cut_off_from_the_leader_are_served_again(tmp_path: Path, one_way: bool) -> None:
     with running(tmp_path) as lab:
         leader = lab.leader()
         cut_off, bridge = lab.others(leader)
-        lab.network.impose(Fault.DROP, between([leader], [cut_off]))
+        if one_way:  # only the connection that the leader dials
+            rule = f"ip saddr {host(leader)} tcp dport 7100 drop"
+            table = f"table ip dials {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}"
+            subprocess.run(lab.network.command(cut_off, "nft", "-f", "-"), input=table.encode(), check=True)
+        else:
+            lab.network.impose(Fault.DROP, between([leader], [cut_off]))
         with PersistentClient([lab.url(cut_off)]) as client:
             assert client.write("/integer", add(1), seconds_max=20).value == 1
         assert lab.leader() == bridge

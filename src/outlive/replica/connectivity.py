@@ -9,15 +9,16 @@ them, since two majorities share a replica. That one reaches enough, so the lead
 """
 
 import asyncio
-from collections.abc import Callable
+from collections import deque
 
 import msgspec
 import structlog
 
 from outlive.errors import Misbehaviour
 from outlive.ordering import Ordering
+from outlive.replica.apply import Applier
 from outlive.replica.peers import PeerChannel
-from outlive.types import ReplicaId
+from outlive.types import Index, ReplicaId
 from outlive.wire import MessageCodec
 
 log = structlog.get_logger(room="replica")
@@ -25,6 +26,8 @@ log = structlog.get_logger(room="replica")
 BEAT_SECONDS = 0.5
 SILENCE_SECONDS = 2.0
 """A peer that has told nothing for so long is not heard."""
+KEEP_UP_BEATS = 4
+"""A copy keeps up if it has executed all that it had so many beats ago."""
 LOOKS = 3
 """A peer has to reach more at so many beats in a row. All find a dead replica silent, but not at the same beat."""
 
@@ -33,11 +36,13 @@ class Reached(msgspec.Struct, frozen=True, array_like=True):
     """What a replica tells of itself."""
 
     works: bool
-    """Its service is up."""
+    """Its service is up, and keeps up with the commands that it gets."""
+    hears: tuple[ReplicaId, ...]
+    """Each direction is a connection of its own, and a firewall may cut just one."""
     voters: tuple[ReplicaId, ...]
-    """Those that it hears, and itself."""
+    """Those that it hears and that hear it, and itself."""
     working: int
-    """How many of them have a service that is up."""
+    """How many of them have a service that works."""
 
     @property
     def rank(self) -> tuple[int, int]:
@@ -49,13 +54,14 @@ CODEC = MessageCodec(Reached)
 
 
 class Connectivity:
-    """Whom replica `me` and its peers reach. `works` says whether its own service is up."""
+    """Whom replica `me` and its peers reach. `applier` executes the log at its own service."""
 
-    def __init__(self, me: ReplicaId, ordering: Ordering, channel: PeerChannel, works: Callable[[], bool]) -> None:
+    def __init__(self, me: ReplicaId, ordering: Ordering, channel: PeerChannel, applier: Applier) -> None:
         self._me = me
         self._ordering = ordering
         self._channel = channel
-        self._works = works
+        self._applier = applier
+        self._log_ends: deque[Index] = deque([0], maxlen=KEEP_UP_BEATS)
         self._loop = asyncio.get_running_loop()
         self._told: dict[ReplicaId, tuple[float, Reached]] = {}
 
@@ -71,8 +77,10 @@ class Connectivity:
         looks = 0
         while True:
             await asyncio.sleep(BEAT_SECONDS)
-            peers, works = self._heard(), self._works()
-            own = Reached(works, (self._me, *peers), works + sum(peer.works for peer in peers.values()))
+            heard, works = self._heard(), self._applier.running and self._applier.applied >= self._log_ends[0]
+            self._log_ends.append(self._ordering.last_index)
+            peers = {peer: told for peer, told in heard.items() if self._me in told.hears}
+            own = Reached(works, (*heard,), (self._me, *peers), works + sum(told.works for told in peers.values()))
             self._channel.send(self._channel.peers(), CODEC.encode(own))
             better = _better_leader(own, peers) if self._ordering.status().role == "leader" else None
             looks = 0 if better is None else looks + 1

@@ -173,7 +173,7 @@ class Copy:
         self._connectivity = self._tell_connectivity(options.me, mesh)
 
     def _tell_connectivity(self, me: ReplicaId, mesh: Transport) -> Connectivity:
-        made = Connectivity(me, self._ordering, MeshChannel(mesh, Channel.REACHED), lambda: self.applier.running)
+        made = Connectivity(me, self._ordering, MeshChannel(mesh, Channel.REACHED), self.applier)
         mesh.subscribe(Channel.REACHED, made.on_message)
         return made
 
