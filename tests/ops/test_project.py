@@ -488,3 +488,8 @@ def test_a_directory_has_the_same_time_in_each_run(project: Path, name: str) -> 
     os.utime(project / name, (1, 1))
     Project(project, large=False).copy(project.parent / "copy")
     assert (project.parent / "copy" / name).stat().st_mtime == 1
+
+
+def test_a_path_that_goes_through_the_project_to_a_neighbour_stays_with_that(tmp_path: Path) -> None:
+    (root := tmp_path / "shop").mkdir()
+    assert moved(f"{root}/../venv/bin:{root}/../shop/bin", root, "/place") == f"{tmp_path}/venv/bin:/place/bin"

@@ -374,6 +374,8 @@ def moved(text: str, root: Path, place: str) -> str:
         text = re.sub(rf"(?<![\w/.-]){from_home}(?![\w.-])", lambda _: str(root), text)
     text = ABSOLUTE.sub(lambda path: _without_link(path[0], root), text)
     text = ODD_ABSOLUTE.sub(lambda path: _without_odd_link(path[0], root), text)
+    climbing = rf"({EXPANDED})?{PATH_START}{re.escape(str(root))}/\.\./"  # as in PATH=$PWD/../venv/bin
+    text = re.sub(climbing, lambda path: path[0] if path[1] else os.path.join(root.parent, ""), text)
     named = rf"({EXPANDED})?{PATH_START}{re.escape(str(root))}(?![\w.@+-])"
     return re.sub(named, lambda path: path[0] if path[1] or _is_beside(path) else place, text)
 
