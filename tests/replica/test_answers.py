@@ -1,6 +1,7 @@
 """Digests of answers: equal where answers mean the same, and telling which part differs where they don't."""
 
 import itertools
+import re
 from types import SimpleNamespace
 
 import pytest
@@ -226,3 +227,9 @@ def test_no_answer_is_agreed_to_be_forgotten_while_a_copy_tells_it() -> None:
 def test_a_field_is_not_taken_for_the_part_with_its_name(name: str) -> None:
     one, other = (AnswerDigest().parts(answer(head=f"{name}: {value}\r\n".encode())) for value in "12")
     assert [part for part in one if one[part] != other[part]] == [f"the field {name}"]
+
+
+def test_an_answer_that_only_names_the_directory_of_a_copy_counts_towards_the_stored_bytes() -> None:
+    digest = AnswerDigest(copy_paths=re.compile(rb"/run/r\d+"))
+    short, long = (Outcome(200, b"", path * 1000) for path in (b"/run/r1", b"/run/r12"))
+    assert digest.shared_bytes(short) == digest.shared_bytes(long) >= len(long.body)

@@ -98,6 +98,7 @@ _OWN = (b"outlive-", b"log-index")
 _EXPIRY = re.compile(rb";\s*expires=[^;]*", re.IGNORECASE)
 """Of a cookie: its server counts it from the moment of the answer."""
 _HEADS_MAX = 1024
+_PATH_BYTES = 32
 
 
 class WrongAnswer(NamedTuple):
@@ -141,7 +142,7 @@ class AnswerDigest:
         """Return what an answer counts for when outcomes are stored: only the parts that copies compare."""
         if outcome.status >= 400:
             return limits.REFUSAL_BYTES_KEPT
-        return self._head(outcome.head)[1] + len(self._shared(outcome.body))
+        return self._head(outcome.head)[1] + self._weight(outcome.body)
 
     def _head(self, head: bytes) -> tuple[bytes, int]:
         known = self._heads.get(head)
@@ -150,9 +151,10 @@ class AnswerDigest:
                 self._heads.clear()
             # Only fields of one name have an order that means something (RFC 9110 §5.3).
             fields = sorted(self._meant(head), key=lambda field: field[0].lower())
-            meant = self._shared(b"\n".join(line for _, line in fields))
-            hashed = blake2b(meant, digest_size=_FIELDS_BYTES).digest()
-            known = self._heads[head] = hashed[:2] + _nonzero(hashed[2:]), len(meant)  # a redirect keeps only those
+            meant = b"\n".join(line for _, line in fields)
+            hashed = blake2b(self._shared(meant), digest_size=_FIELDS_BYTES).digest()
+            # A redirect keeps only the last two bytes.
+            known = self._heads[head] = hashed[:2] + _nonzero(hashed[2:]), self._weight(meant)
         return known
 
     def _location(self, head: bytes) -> bytes:
@@ -173,6 +175,13 @@ class AnswerDigest:
     def _shared(self, text: bytes) -> bytes:
         """Return `text` without the directories of copies."""
         return text if self._copy_paths is None else self._copy_paths.sub(b"", text)
+
+    def _weight(self, text: bytes) -> int:
+        """A copy's directory counts the same everywhere. If for nothing, an echo of it could fill the memory."""
+        if self._copy_paths is None:
+            return len(text)
+        rest, paths = self._copy_paths.subn(b"", text)
+        return len(rest) + paths * _PATH_BYTES
 
     def _meant(self, head: bytes) -> Iterable[tuple[str, bytes]]:
         """Yield name and line of each field that carries meaning."""
