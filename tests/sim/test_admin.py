@@ -1,5 +1,6 @@
 """The operator: one task at a time, until it is certain what became of it."""
 
+import msgspec
 from tests.sim.worlds import PEACE, Cluster, swarm
 
 from outlive.sim.admin import MEMBERS_MAX
@@ -72,6 +73,13 @@ def test_a_disk_that_alone_tells_of_a_change_is_not_lost() -> None:
     one, other = (cluster.machines[voter] for voter in cluster.judge.membership.voters)
     other.disk.image.membership = None
     assert not cluster.admin.may_lose(one.me)
+
+
+def test_who_has_not_heard_of_a_change_vouches_for_no_loss() -> None:
+    cluster = working()
+    present, voter = cluster.judge.membership, ReplicaId(2)
+    assert cluster[1].can_spare(voter, present)
+    assert not cluster[1].can_spare(voter, msgspec.structs.replace(present, version=present.version + 1))
 
 
 def test_what_must_be_refused_is_refused() -> None:

@@ -73,7 +73,7 @@ class Admin:
         left = [voter for voter in membership.voters if voter != replica and self._machines[voter].intact]
         known = any(self._machines[voter].membership == membership for voter in left)
         is_needed = membership.version > 0 and replica in membership.voters
-        is_needed = is_needed and not any(self._machines[voter].can_spare(replica) for voter in left)
+        is_needed = is_needed and not any(self._machines[voter].can_spare(replica, membership) for voter in left)
         return self.idle() and known and is_quorum(left, membership.voters) and not is_needed
 
     # --- tasks -------------------------------------------------------------------------------------------------------

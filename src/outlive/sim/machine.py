@@ -168,9 +168,12 @@ class Machine:
         """Say whether the replica believes that it leads."""
         return self.sidecar is not None and self.sidecar.core.leads
 
-    def can_spare(self, voter: ReplicaId) -> bool:
-        """Say whether the replica knows that no agreed answer depends on that voter."""
-        if self.sidecar is None or not self.sidecar.serves:
+    def can_spare(self, voter: ReplicaId, membership: Membership) -> bool:
+        """Say whether the replica knows that no agreed answer depends on that voter of the present `membership`.
+
+        One that has not heard of the last change yet would count on a voter that is gone.
+        """
+        if self.sidecar is None or not self.sidecar.serves or self.sidecar.ordering.membership != membership:
             return False
         spare = self.sidecar.ordering.spare_voters()
         return spare is None or voter in spare
