@@ -55,7 +55,6 @@ lock = threading.Lock()
 
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
-        time.sleep(0.1 if self.command == "POST" else 0)  # the next read connects before the export does
         self.send_response(200)
         self.send_header("Content-Type", "text/event-stream")
         self.end_headers()
