@@ -145,37 +145,26 @@ async def test_a_restore_whose_answer_breaks_off_has_failed(service: TinyService
         await asyncio.to_thread(HttpDriver(service.address, "/", "/").restore, 1, iter([b"x"]))
 
 
-async def test_an_answer_that_drips_is_given_up(service: TinyService, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("rest", [b"X: ", b"Content-Length: 100000\r\n\r\n"], ids=["head", "body"])
+async def test_an_answer_that_drips_is_given_up(
+    service: TinyService, monkeypatch: pytest.MonkeyPatch, rest: bytes
+) -> None:
     monkeypatch.setattr(limits, "CAPTURE_SECONDS_MAX", 0.2)
     monkeypatch.setattr(drivers, "RESTORE_SECONDS", 0.2)
 
     async def drip(_: Request, writer: asyncio.StreamWriter) -> None:
-        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 100000\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 OK\r\n" + rest)
         while not writer.is_closing():
             writer.write(b"x")
             await asyncio.sleep(0.02)
 
     service.answer = drip
     driver = HttpDriver(service.address, "/", "/")
-    with pytest.raises(Misbehaviour, match=r"longer than 0.2 s"):
-        await asyncio.to_thread(captured, driver)
-    with pytest.raises(Misbehaviour, match=r"longer than 0.2 s"):
-        await asyncio.to_thread(driver.restore, 1, iter([b"x"]))
-
-
-async def test_a_head_that_drips_is_given_up(service: TinyService, hasty: None) -> None:
-    async def drip(request: Request, writer: asyncio.StreamWriter) -> None:
-        writer.write(b"HTTP/1.1 200 OK\r\nX: ")
-        while not writer.is_closing():
-            writer.write(b"x")
-            await asyncio.sleep(0.01)
-
-    service.answer = drip
     async with asyncio.timeout(10):
         with pytest.raises(Misbehaviour, match=r"longer than 0.2 s"):
-            await asyncio.to_thread(captured, HttpDriver(service.address, "/", "/"))
+            await asyncio.to_thread(captured, driver)
         with pytest.raises(Misbehaviour, match=r"longer than 0.2 s"):
-            await asyncio.to_thread(restore, HttpDriver(service.address, "/", "/"), b"x")
+            await asyncio.to_thread(driver.restore, 1, iter([b"x"]))
 
 
 @pytest.mark.parametrize("answer", [raw(http(b"", 422)), hang_up, hang])

@@ -130,7 +130,8 @@ class Samples:
                 samples.append(Sample(head, digest))
             elif may_be_gone:
                 continue
-            elif may_be_gone := not status:
+            elif not status:
+                may_be_gone = True
                 self._give_up(head)
             elif head != self._pinned:
                 self._recent.pop(_line(head), None)
