@@ -1,7 +1,9 @@
 """The image follows the log, and comes back from where it was stored."""
 
 import asyncio
+import errno
 import shutil
+import threading
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -127,3 +129,24 @@ async def test_an_image_that_is_discarded_while_it_is_stored_blames_no_disk(tmp_
     shutil.rmtree(tmp_path / "other")
     with pytest.raises(StorageBroken, match="check its disk"):
         await deleted.store()
+
+
+@pytest.mark.parametrize("step", ["settle", "forget"])
+async def test_a_store_that_is_cancelled_ends_after_its_thread(step: str, tmp_path: Path) -> None:
+    """The thread would work on the image that the next start has opened. Its error must not undo the cancelling."""
+    made, loop = await mirror(tmp_path, *LOG), asyncio.get_running_loop()
+    may_end = threading.Event()
+
+    def cancel_and_fail(*_: int) -> None:
+        loop.call_soon_threadsafe(storing.cancel)
+        may_end.wait(5)
+        raise OSError(errno.EIO, "the disk failed")
+
+    setattr(made.image, step, cancel_and_fail)
+    storing = asyncio.create_task(made.store())
+    await until(storing.cancelling)
+    ended_early, _ = await asyncio.wait([storing], timeout=0.05)
+    may_end.set()
+    await asyncio.wait([storing])
+    assert not ended_early
+    assert storing.cancelled()

@@ -18,7 +18,7 @@ from outlive.durable import remove_tree, replace_file
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.files.changes import frame, pieces, read_frames
 from outlive.files.image import Image
-from outlive.files.mirror import ImageBroken, Mirror
+from outlive.files.mirror import ImageBroken, Mirror, in_thread
 from outlive.ordering import Ordering
 from outlive.replica.checkpoints import Draft
 from outlive.replica.drivers import PiecesReader
@@ -84,10 +84,10 @@ class CatchUp:
 
     async def _take(self, snapshot: Snapshot) -> None:
         """Go on with the image of a peer."""
-        await asyncio.to_thread(_unpack_image, snapshot, self._mirror.new)
+        await in_thread(_unpack_image, snapshot, self._mirror.new)
         await self._mirror.replace()
         log.info("goes on with the image of a peer", index=snapshot.index)
-        await asyncio.to_thread(remove_tree, self._mirror.old)
+        await in_thread(remove_tree, self._mirror.old)
 
     def _join_log(self) -> None:
         """Have the log go on after an image that is further, or get an image where the log begins later."""

@@ -125,13 +125,13 @@ class Mirror:
             return
         place = Position(self._ordering.base_at(point), membership, reign, log_bytes, self.next_cut, history)
         try:
-            await asyncio.to_thread(self._store, place)
+            await in_thread(self._store, place)
         except ImageBroken:
             if self._discarded:
                 return  # the replica is ending, and must say why it discarded the image
             raise
         self.stored = place
-        await asyncio.to_thread(self.image.forget, place.base.index)
+        await in_thread(self.image.forget, place.base.index)
 
     async def replace(self) -> None:
         """Have `new` take the place of all that is here."""
@@ -222,13 +222,16 @@ def _never_retried() -> Iterator[None]:
 async def in_thread[T](do: Callable[..., T], *what: object) -> T:
     """Have a thread read or write files: that may take longer than peers wait for a heartbeat.
 
-    Who is cancelled still waits for the end of it, since whoever comes next must be alone with the files.
+    Who is cancelled still waits for the end of it, since whoever comes next must be alone with the files. An error
+    is of no use to them, and in the place of the cancelling it would keep a loop that retries going.
     """
     doing = asyncio.get_running_loop().run_in_executor(None, do, *what)
     try:
-        return await asyncio.shield(doing)
-    finally:
-        await doing
+        await asyncio.wait([doing])
+    except asyncio.CancelledError:
+        await asyncio.gather(doing, return_exceptions=True)
+        raise
+    return doing.result()
 
 
 def stored_position(data: Path) -> Position | None:
