@@ -13,6 +13,7 @@ from outlive import limits
 from outlive.config import (
     AppConfig,
     ConfigRefused,
+    FilesConfig,
     RouteConfig,
     RunConfig,
     SidecarConfig,
@@ -364,6 +365,10 @@ def test_a_sidecar_that_contradicts_itself_is_refused(home: Path) -> None:
                 "app.state_dir is emptied at a start, and holds app.place - outlive.toml"
                 " - give each a directory of its own"
             ),
+        ),
+        (
+            {"files": FilesConfig(own="/srv/db", work="/srv/db", gate="127.0.0.1:4002")},
+            "files.work is emptied at a start, and holds files.own - outlive.toml - give each a directory of its own",
         ),
         ({"founders": [1, 3]}, "founder 3 is not among the peers - outlive.toml - add its address to peers"),
         (

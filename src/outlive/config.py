@@ -556,7 +556,9 @@ def _overlaps(config: SidecarConfig, where: str) -> list[str]:
     """A directory that is emptied at a start must hold none of the others, but `state_dir` may lie in `place`."""
     app = config.app
     kept = {"data_dir": config.data_dir, "app.template": app.template, "app.protected": app.protected}
-    emptied = (("app.place", app.place, kept), ("app.state_dir", app.state_dir, kept | {"app.place": app.place}))
+    emptied = [("app.place", app.place, kept), ("app.state_dir", app.state_dir, kept | {"app.place": app.place})]
+    if config.files:
+        emptied.append(("files.work", config.files.work, kept | {"files.own": config.files.own}))
     return [
         f"{outer} is emptied at a start, and holds {inner} - {where} - give each a directory of its own"
         for outer, directory, others in emptied
