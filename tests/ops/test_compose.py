@@ -144,6 +144,12 @@ async def test_copies_may_name_their_own_directory_and_nothing_else_of_theirs(tm
     assert [one == other for one, other in zip(*digests, strict=True)] == [True, True, False]
 
 
+def test_digits_after_the_directory_of_a_copy_count_towards_the_stored_bytes(tmp_path: Path) -> None:
+    own = msgspec.structs.replace(config(tmp_path).app, place=str(tmp_path / "r1" / "place"))
+    digest = AnswerDigest(copy_paths=compose.copy_paths(config(tmp_path, replica=1, app=own)))
+    assert digest.shared_bytes(Outcome(200, b"", bytes(tmp_path / "r") + b"1" * 100_000)) >= 100_000
+
+
 @pytest.mark.parametrize("place", ["place", "r1/place", "/app"])
 def test_a_short_or_relative_place_cuts_no_ordinary_text_out_of_answers(tmp_path: Path, place: str) -> None:
     own = msgspec.structs.replace(config(tmp_path).app, place=place, state_dir="state")

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from outlive import limits
 from outlive.replica import answers
 from outlive.replica.answers import (
     DIGEST_BYTES,
@@ -233,3 +234,8 @@ def test_an_answer_that_only_names_the_directory_of_a_copy_counts_towards_the_st
     digest = AnswerDigest(copy_paths=re.compile(rb"/run/r\d+"))
     short, long = (Outcome(200, b"", path * 1000) for path in (b"/run/r1", b"/run/r12"))
     assert digest.shared_bytes(short) == digest.shared_bytes(long) >= len(long.body)
+
+
+def test_an_answer_made_of_a_short_directory_fits_the_stored_bytes() -> None:
+    outcome = Outcome(200, b"", b"/app" * (limits.RESPONSE_BODY_BYTES_MAX // 4))
+    assert AnswerDigest(copy_paths=re.compile(rb"/app")).shared_bytes(outcome) < limits.SESSION_BYTES_MAX

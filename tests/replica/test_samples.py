@@ -16,6 +16,8 @@ from outlive.storage.manifest import HASH_BYTES, Sample
 from outlive.storage.snapshots import SnapshotStore
 from outlive.types import Call
 
+OK = b"HTTP/1.1 200 OK\r\n"
+
 
 class Pages(TinyService):
     def __init__(self) -> None:
@@ -160,11 +162,16 @@ async def test_the_type_of_an_answer_counts_if_the_snapshot_has_it(
     assert (found and found.at) == differs
 
 
-async def test_early_hints_do_not_change_a_sample(pages: Pages) -> None:
+@pytest.mark.parametrize(
+    "start",
+    [b"HTTP/1.1 103 Early Hints\r\nLink: </app.css>\r\n\r\n" * 2 + OK, OK + b"Set-Cookie: a=1\r\n" * 200],
+    ids=["early hints", "many fields"],
+)
+async def test_an_odd_head_does_not_change_a_sample(pages: Pages, start: bytes) -> None:
     samples = Samples(pages.address)
     samples.note(get("/"))
     (plain,) = await asyncio.to_thread(samples.take, 1)
-    pages.page = b"HTTP/1.1 103 Early Hints\r\nLink: </app.css>\r\n\r\n" * 2 + pages.page
+    pages.page = start + pages.page.partition(b"\r\n")[2]
     assert await asyncio.to_thread(samples.take, 1) == (plain,)
 
 

@@ -26,7 +26,7 @@ from outlive.intercept.connection import Deadlines
 from outlive.intercept.front import Front, FrontOptions, is_read
 from outlive.intercept.server import HttpServer, ServerOptions
 from outlive.ops import drill
-from outlive.ops.layout import place_of
+from outlive.ops.layout import ANY_REPLICA, place_of
 from outlive.ops.mounts import enter_mounts
 from outlive.ops.procs import die_with_parent, never_wait_for_disk, weigh_session
 from outlive.ops.project import with_port
@@ -303,14 +303,15 @@ def copy(
 def copy_paths(config: SidecarConfig) -> re.Pattern[bytes] | None:
     """What matches the directory of any copy, given that of this one. It is cut out of answers before they are hashed.
 
-    With mounts that is `/run/outlive`. Without, r2 in `/data/r2/place` has `/data/r1`, `/data/r2` and so on cut out.
-    The operator has to see that they differ by the replica's name at most, or equal answers may get other digests.
+    With mounts (`mounts.may_mount`) that is `/run/outlive`. Without, r2 in `/data/r2/place` has `/data/r1`, `/data/r2`
+    and so on cut out. The operator has to see that they differ by the replica's name at most, or equal answers may get
+    other digests. A throwaway copy cuts out more: see `stand_in.homes`.
     """
     if (own := place_of(config).directory) is None:
         return None
     home = re.escape(os.fsencode(own.parent if own.parent.name else own))  # never "/", which any text may hold
     name = b"r%d" % config.replica
-    return re.compile(home.removesuffix(name) + rb"r\d+" if home.endswith(b"/" + name) else home)
+    return re.compile(home.removesuffix(name) + ANY_REPLICA if home.endswith(b"/" + name) else home)
 
 
 def saving(config: SidecarConfig) -> Saving | None:

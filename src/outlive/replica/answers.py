@@ -181,7 +181,7 @@ class AnswerDigest:
         if self._copy_paths is None:
             return len(text)
         rest, paths = self._copy_paths.subn(b"", text)
-        return len(rest) + paths * _PATH_BYTES
+        return min(len(rest) + paths * _PATH_BYTES, limits.RESPONSE_BODY_BYTES_MAX)  # one answer has to fit the table
 
     def _meant(self, head: bytes) -> Iterable[tuple[str, bytes]]:
         """Yield name and line of each field that carries meaning."""

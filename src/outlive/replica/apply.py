@@ -133,6 +133,7 @@ class Applier:
         self.due: Callable[[Mark, Mark], bool] = lambda before, after: False
         self.on_progress: Callable[[], None] = lambda: None
         self.on_call_failed: Callable[[CallFailed], None] = lambda failed: None
+        """`Failures` takes them from here."""
         self.executions = 0
         """Calls made to the service since this process began; replays count."""
         self.holds = 0

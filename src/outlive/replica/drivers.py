@@ -104,13 +104,16 @@ class Deadline:
 
 
 class FinalResponse(http.client.HTTPResponse):
-    """Skips interim answers. Python's client skips only 100, and would take 103 Early Hints for the answer."""
+    """Skips interim answers, and takes as many fields as the front does.
+
+    Python's client skips only 100, and would take 103 Early Hints for the answer. It refuses more than 100 fields.
+    """
 
     def begin(self) -> None:
         """Read up to the end of the final head."""
         for _ in range(limits.INTERIM_RESPONSES_MAX + 1):
             self.headers = None  # type: ignore[assignment]  # or `begin` thinks that it is done
-            super().begin()
+            super().begin(_max_headers=limits.RESPONSE_HEAD_BYTES_MAX // len("a:\r\n"))  # type: ignore[call-arg]
             if not http.HTTPStatus.PROCESSING <= self.status < http.HTTPStatus.OK:
                 return
 
