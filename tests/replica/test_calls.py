@@ -113,3 +113,20 @@ async def test_an_answer_that_comes_before_the_call_is_its_answer() -> None:
         connection.call(post(b""), b"POST", answers.append)
         await until(lambda: answers)
     assert answers == [Outcome(503, b"", b"busy")]
+
+
+async def test_the_next_call_has_its_own_time_while_an_answer_is_held_back() -> None:
+    """The H may be the start of the next answer. Two calls in one limit would have a sound service taken for hung."""
+    answers: list[Answer] = []
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        connection = await connection_to(listener, depth=2)
+        with listener.accept()[0] as served:
+            for _ in range(2):
+                connection.call(post(b""), b"POST", answers.append)
+            connection.moved_at = sent_at = connection.moved_at - 1  # uvloop's clock counts only milliseconds
+            served.sendall(http(b"HIGH"))
+            await until(lambda: connection.moved_at > sent_at)
+            assert not answers
+            served.sendall(http(b"LOW"))
+            await until(lambda: len(answers) == 2)
+    assert [isinstance(answer, Outcome) and answer.body for answer in answers] == [b"HIGH", b"LOW"]

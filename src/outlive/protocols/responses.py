@@ -98,6 +98,11 @@ class ResponseParser:
         """Whether the answer that has begun is a stream of events for a GET, which as a rule has no end."""
         return self._headed is not None and self._methods[0] == b"GET" and bool(_EVENTS.search(self._headed[1]))
 
+    @property
+    def holds_back(self) -> bool:
+        """Whether an answer is whole, but its end may be the start of the next one: see `_check_shifted`."""
+        return self._headed is not None and 0 <= self._length <= len(self._buffer)
+
     def expect(self, method: bytes) -> None:
         """Await the answer to a request that was sent; its method decides about the body."""
         assert self.keep_alive, "the connection still takes requests"

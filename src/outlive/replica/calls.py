@@ -293,6 +293,8 @@ class Connection(asyncio.Protocol):
                 self._used, self._retired = True, self._retired or is_last
                 self._pass_on(outcome)
                 outcome = self._parser.feed(b"") if self._calls else None
+            if self._parser.holds_back:
+                self.moved_at = self._loop.time()  # the service is at the next call, which has its own time
             if self._parser.started:
                 self._acknowledge()
         except BadResponse as error:
