@@ -46,6 +46,23 @@ app.put("/snapshot")(lambda: {})
 app.get("/notes")(lambda: [] if not os.path.exists(sys.argv[1]) else os.remove(sys.argv[1]) or os._exit(1))
 uvicorn.run(app, port=int(os.environ["PORT"]))
 """
+ENDS_AFTER_THE_HEAD = """
+import http.server, os, sys
+class Notes(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.send_response(200)
+        if self.path == "/snapshot":
+            self.send_header("Content-Length", "2")
+        self.end_headers()
+        if self.path == "/notes" and self.command == "GET" and os.path.exists(sys.argv[1]):
+            os.remove(sys.argv[1])
+            os._exit(1)
+        self.wfile.write(b"{}")
+    do_POST = do_PUT = do_GET
+http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["PORT"])), Notes).serve_forever()
+"""
+"""Its answer has no length, so it looks whole though it is cut off."""
 
 
 def restarted(clusters: Clusters, command: list[str], *options: str, then: tuple[str, ...] = ()) -> Cluster:
@@ -75,9 +92,12 @@ def test_a_restore_that_forgets_loses_nothing(clusters: Clusters) -> None:
     assert "a start from a snapshot changes /0/text" in cluster.log()
 
 
-def test_a_death_during_the_sample_reads_is_not_held_against_the_snapshot(clusters: Clusters, tmp_path: Path) -> None:
+@pytest.mark.parametrize("program", [ENDS_AT_A_READ, ENDS_AFTER_THE_HEAD], ids=["no answer", "half an answer"])
+def test_a_death_during_the_sample_reads_is_not_held_against_the_snapshot(
+    clusters: Clusters, tmp_path: Path, program: str
+) -> None:
     once = tmp_path / "end once"
-    command, options = [sys.executable, "-c", ENDS_AT_A_READ, str(once)], ("--snapshot", "http", "--replicas", "1")
+    command, options = [sys.executable, "-c", program, str(once)], ("--snapshot", "http", "--replicas", "1")
     cluster = clusters.start(command, *options)
     with Client(cluster.urls()[0]) as client:
         assert [client.ask(method, "/notes").status for method in ("POST", "GET")] == [200, 200]

@@ -38,7 +38,7 @@ def test_the_warning_says_whose_snapshot_showed_it(tmp_path: Path, taken_by: str
     kept.learn(WRONG)
     unused: Any = None
     snapshot = made(SnapshotStore(tmp_path / "snapshots", CLUSTER), 1, version=taken_by)
-    report = ReadBack(unused, unused, unused, "one", kept).review(DrillReport("passed"), snapshot)
+    report = ReadBack(unused, unused, unused, "one", kept).note_and_review(DrillReport("passed"), snapshot)
     assert report.result == "failed"
     assert blamed in report.why
 

@@ -458,7 +458,7 @@ class Applier:
         self.digest_complete &= digest != UNKNOWN
         self.majority.histories.record(turn.index, self.known_digest)
         self.majority.record(turn.index, command, outcome, digest, more=bool(self._sent or self._todo))
-        self._reach(turn.end)
+        self._reach(turn.end)  # nothing so far may call `advance`: a write would slip into the snapshot that is due
         stretch = self.stretch
         quiet = self._quiet = self.running and turn.end is not None and turn.end.quiet
         self.on_applied(Applied(turn.index, command, outcome, replayed))

@@ -13,6 +13,7 @@ A new version may change the state on purpose. But each copy migrates by itself,
 import asyncio
 import os
 import shlex
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -54,7 +55,7 @@ class ReadBack(NamedTuple):
     version: str
     misread: KeptMisread
 
-    async def check(self, snapshot: Snapshot) -> Doubt | None:
+    async def check(self, snapshot: Snapshot, is_dying: Callable[[], bool]) -> Doubt | None:
         """Say why the service that has just started may not hold the snapshot's state."""
         self.samples.inherit(snapshot)
         try:
@@ -64,11 +65,13 @@ class ReadBack(NamedTuple):
             return Doubt(f"its state can't be read back: {error}", certain=False, unread=True)
         if report.result == "parted":
             return Doubt(report.why, certain=True, by_chance=True)
+        if report.result != "passed" and is_dying():  # an empty new worker may have given that state
+            return Doubt("it has ended while its state was read back", certain=False, unread=True)
         known = self.misread.against(snapshot.manifest.version)
         lacking = known is not None and known.version == snapshot.manifest.version
         if report.difference is not None and snapshot.manifest.version == self.version:
             return Doubt(report.why, certain=True, lacking=lacking)
-        read = await asyncio.to_thread(self.samples.differing, snapshot)
+        read = await self.samples.wrong_read(snapshot, is_dying)
         if report.result != "passed":  # a field that was added looks harmless, and may stand for what is lost
             why = f"a start from a snapshot changes {read}; {report.why}" if read else report.why
             return Doubt(why, certain=False, lacking=lacking)
@@ -77,16 +80,16 @@ class ReadBack(NamedTuple):
             return Doubt(why, certain=False, lacking=lacking, unread=True)
         if read:
             report = not_taken_back(read)
-        report = self.review(report, snapshot)
-        # Never certain: a read may only tell the date.
+        report = self.note_and_review(report, snapshot)
+        # This copy may still serve, for a read may only tell the date. But no log is cut from now on, at any replica.
         return None if report.result == "passed" else Doubt(report.why, certain=False, lacking=lacking)
 
     def note_missing_state(self, request: str) -> None:
         """Remember that a restore has changed the answer to a write. A later drill may pass by luck."""
         self.misread.learn(Misread(self.version, Difference(request, ANSWER, MISSING_STATE)))
 
-    def review(self, report: DrillReport, snapshot: Snapshot) -> DrillReport:
-        """Remember a wrong read that a report on `snapshot` names. Nothing passes while there is one."""
+    def note_and_review(self, report: DrillReport, snapshot: Snapshot) -> DrillReport:
+        """Store a wrong read that a report on `snapshot` names, also for the peers. Nothing passes after that."""
         if report.difference is not None:
             self.misread.learn(Misread(snapshot.manifest.version, report.difference))
         found = self.misread.against(snapshot.manifest.version)

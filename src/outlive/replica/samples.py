@@ -17,6 +17,7 @@ A read that gets no answer is given up at once. `fatal` is for those that the se
 The first three are sampled. Only snapshots outlast the sidecar, and `misread`, which names the pinned one.
 """
 
+import asyncio
 import contextlib
 import http.client
 import math
@@ -26,6 +27,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
+import msgspec
 import structlog
 
 from outlive import limits
@@ -145,6 +147,11 @@ class Samples:
         self._recent.pop(_line(head), None)
         self._untold.pop(_line(head), None)
         _keep(self._unanswered, head)
+
+    async def wrong_read(self, snapshot: Snapshot, is_dying: Callable[[], bool]) -> Difference | None:
+        """As `differing`, but what a dying service gave is no answer: it may be cut off, or an empty new worker's."""
+        read = await asyncio.to_thread(self.differing, snapshot)
+        return msgspec.structs.replace(read, at=NO_ANSWER) if read and is_dying() else read
 
     def differing(self, snapshot: Snapshot) -> Difference | None:
         """Return the first of a snapshot's reads that the service now gives another answer to. Blocks."""

@@ -294,7 +294,7 @@ class StandIn:
             outcomes = failures | applier.sessions.outcomes()  # now, for a read may end the service
             apart = SnapshotStore(room / "end", last.manifest.cluster)  # `store` would drop it for those of restarts
             state = await asyncio.to_thread(take_state, self._driver, apart, start or last)
-            misread = await asyncio.to_thread(self._samples.differing, last)
+            misread = await self._samples.wrong_read(last, self._service.is_dying)
             told = await _told_index(recovery.starter) if is_contract else None
             seconds = RESTARTED_PROBE_SECONDS_MAX if restarts else PROBE_SECONDS_MAX
             probed = await asyncio.to_thread(self._samples.probe, probes, end, seconds)

@@ -193,7 +193,7 @@ class Copy:
         self.checkpoints.is_dying = self.service.is_dying
         self.checkpoints.is_ready = lambda: self.recovery.ready
         self.checkpoints.version = transfer.version = version
-        check = read_back.check if read_back else None
+        check = functools.partial(read_back.check, is_dying=self.service.is_dying) if read_back else None
         self._restorer = Restorer(store, driver, ordering, transfer.obtain, check)
         self._restorer.log_is_coming, self._restorer.version = transfer.log_is_coming, version
         self._restorer.awaits_answers = majority.agreement.awaits_answers
@@ -206,7 +206,7 @@ class Copy:
             errors = majority.agreement.server_errors
             self.drill = Drill(store, transfer, ordering, options.me, lambda: self.recovery.ready, drills, errors)
             if read_back is not None:
-                self.drill.review = read_back.review
+                self.drill.review = read_back.note_and_review
             self.checkpoints.on_taken = self.drill.on_checkpoint
             self.drill.on_parted = lambda parted: majority.disown_state(
                 parted.last, f"their snapshots at {parted.where} ({parted.cause})", parted.equal_until, parted.peer
