@@ -6,6 +6,7 @@ import socket
 from tests.ordering.cluster import Cluster, Host, batch, until
 
 from outlive.consensus.messages import Learn
+from outlive.wire import Channel
 
 LARGE_BATCH = batch("x" * 500_000)
 LARGE = len(LARGE_BATCH.payload)
@@ -27,6 +28,21 @@ async def test_a_batch_that_is_still_on_its_way_is_not_sent_again(durable: Clust
     assert leader.ordering.propose(LARGE_BATCH)
     await until(lambda: not leader.leads())  # three repeats are due before that
     assert leader.mesh.statistics().sent_bytes // LARGE == 2
+
+
+async def test_a_small_batch_that_is_held_up_is_not_sent_again(durable: Cluster) -> None:
+    """What is ahead of it is more than the peer takes in, and less than a backlog."""
+    await durable.start()
+    leader, small = await durable.leader(), batch("x" * 2000)
+    for host in {*durable.hosts.values()} - {leader}:
+        stop_reading(host, leader)
+        host.ordering._running = False
+        leader.mesh.send((host.me,), bytes(320_000), Channel.STATE)
+    leader.mesh.flush()
+    before = leader.mesh.statistics().sent_bytes
+    assert leader.ordering.propose(small)
+    await until(lambda: not leader.leads())  # five repeats to each are due before that; the first may come just early
+    assert (leader.mesh.statistics().sent_bytes - before) // len(small.payload) in (2, 3, 4)
 
 
 async def test_a_peer_that_asks_again_gets_no_second_answer_behind_the_first(durable: Cluster) -> None:

@@ -342,8 +342,12 @@ class EmbeddedOrdering:
             self._transmit(effect)
 
     def _transmit(self, effect: Send) -> None:
-        to = tuple(filterfalse(self._transport.is_backlogged, effect.to)) if effect.again else effect.to
+        to = tuple(filterfalse(self._is_congested, effect.to)) if effect.again else effect.to
         self._transport.send(to, self._codec.encode(effect.message))
+
+    def _is_congested(self, peer: ReplicaId) -> bool:
+        """A repeat would only make the next message late too, until the link carries nothing but repeats."""
+        return self._transport.is_backlogged(peer) or self._transport.has_late_batch(peer)
 
     def _send_chosen(self, effect: SendChosen) -> None:
         if self._transport.is_backlogged(effect.to):

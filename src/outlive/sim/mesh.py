@@ -95,6 +95,10 @@ class Mesh:
         """Say no: all has left. To the cores, a repeat that is held back is one more lost message."""
         return False
 
+    def has_late_batch(self, peer: ReplicaId) -> bool:
+        """Say no, for the same reason."""
+        return False
+
     def statistics(self) -> TransportStatistics:
         """Refuse: only operators look at them, and `Network` counts for all."""
         raise AssertionError("nobody in a simulated world asks for statistics")

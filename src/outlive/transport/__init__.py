@@ -109,6 +109,10 @@ class Transport(Protocol):
         """Say whether much is still waiting to leave for a peer. To repeat any of it would only lengthen the wait."""
         ...
 
+    def has_late_batch(self, peer: ReplicaId) -> bool:
+        """Say whether a batch that is old enough to be repeated is still on its way to a peer: it is slow, not lost."""
+        ...
+
     def statistics(self) -> TransportStatistics:
         """Return a snapshot."""
         ...

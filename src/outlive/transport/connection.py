@@ -7,8 +7,11 @@ handshake is under the same deadline and among the same number of strangers as a
 """
 
 import asyncio
+import fcntl
 import socket
 import ssl
+import sys
+import termios
 from abc import ABC, abstractmethod
 from typing import ClassVar, cast
 
@@ -107,6 +110,13 @@ class Connection(asyncio.Protocol, ABC):
         """Return what was written and the kernel has not taken."""
         unsent = self._socket_transport.get_write_buffer_size()
         return unsent if self.gate.credentials is None else unsent + self.transport.get_write_buffer_size()
+
+    def unacknowledged_bytes(self) -> int:
+        """Return what was written and has not reached the other machine, for all that this one knows."""
+        if self._socket_transport.is_closing():
+            return 0
+        held = fcntl.ioctl(self._socket_transport.get_extra_info("socket").fileno(), termios.TIOCOUTQ, bytes(4))
+        return self.unsent_bytes() + int.from_bytes(held, sys.byteorder)
 
     def write(self, frames: list[bytes]) -> None:
         """Send frames, in as few writes (and records of TLS) as can be."""

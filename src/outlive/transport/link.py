@@ -18,6 +18,7 @@ from dataclasses import dataclass
 
 import structlog
 
+from outlive import limits
 from outlive.addresses import Address, split_address
 from outlive.errors import Broken, Misbehaviour
 from outlive.limits import (
@@ -56,6 +57,8 @@ class SendCounts:
 
 
 _UNGREETED = "it does not accept the greeting"
+_HEARTBEAT_BYTES_MAX = 64
+"""A larger frame of the ordering counts as a batch. Heartbeats don't: on a long link some are always on their way."""
 
 
 class Dialled(Connection):
@@ -66,6 +69,32 @@ class Dialled(Connection):
     def __init__(self, gate: Gate, link: Link) -> None:
         super().__init__(gate)
         self._link = link
+        self._written_bytes = 0
+        self._recent: deque[tuple[float, int]] = deque()
+        """When batches will be late, and `_written_bytes` at their end."""
+        self._due_bytes = 0
+        """The same of the last batch that should have arrived by now."""
+
+    def write(self, frames: list[bytes]) -> None:
+        """Send frames."""
+        self._written_bytes += sum(map(len, frames))
+        super().write(frames)
+
+    def note_batch(self) -> None:
+        """Remember that a batch has just been written."""
+        now = asyncio.get_running_loop().time()
+        self._expire(now)
+        first_repeat = now + (limits.RESEND_TICKS - 1) * limits.TICK_SECONDS  # the next tick may come at once
+        self._recent.append((first_repeat, self._written_bytes))
+
+    def has_late_batch(self) -> bool:
+        """Say whether a batch that is old enough to be repeated is still on its way."""
+        self._expire(asyncio.get_running_loop().time())
+        return self._due_bytes > max(0, self._written_bytes - self.unacknowledged_bytes())
+
+    def _expire(self, now: float) -> None:
+        while self._recent and self._recent[0][0] <= now:
+            _, self._due_bytes = self._recent.popleft()
 
     def on_open(self) -> None:
         """Greet first."""
@@ -127,6 +156,7 @@ class Link:
         self._rng = rng
         self._queued: list[bytes] = []
         self._queued_bytes = 0
+        self._has_queued_batch = False
         self._state: deque[bytes] = deque()
         self._state_bytes = 0
 
@@ -137,6 +167,7 @@ class Link:
         elif channel is not Channel.STATE:
             self._queued.append(frame)
             self._queued_bytes += len(frame)
+            self._has_queued_batch |= channel is Channel.ORDER and len(frame) > _HEARTBEAT_BYTES_MAX
         elif self._state_bytes + len(frame) <= STATE_BUFFER_BYTES_MAX:
             self._state.append(frame)
             self._state_bytes += len(frame)
@@ -149,7 +180,9 @@ class Link:
             self.connection.write(self._queued)
             self._counts.sent_frames += len(self._queued)
             self._counts.sent_bytes += self._queued_bytes
-            self._queued, self._queued_bytes = [], 0
+            if self._has_queued_batch:
+                self.connection.note_batch()
+            self._queued, self._queued_bytes, self._has_queued_batch = [], 0, False
         if self._state:
             self.flush_state()
 
@@ -248,7 +281,7 @@ class Link:
         self.connection = None
         self._counts.drop(len(self._queued), Channel.ORDER)
         self._counts.drop(len(self._state), Channel.STATE)
-        self._queued, self._queued_bytes = [], 0
+        self._queued, self._queued_bytes, self._has_queued_batch = [], 0, False
         self._state.clear()
         self._state_bytes = 0
         log.info("peer lost", peer=self.replica, remote=connection.remote, why=str(error or "closed"))

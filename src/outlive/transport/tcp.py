@@ -146,6 +146,11 @@ class TcpMesh:
         """Say whether much is still waiting to leave for a peer."""
         return peer in self._links and self._links[peer].is_backlogged
 
+    def has_late_batch(self, peer: ReplicaId) -> bool:
+        """Say whether a batch that is old enough to be repeated is still on its way to a peer."""
+        connection = self._links[peer].connection if peer in self._links else None
+        return connection is not None and connection.has_late_batch()
+
     def statistics(self) -> TransportStatistics:
         """Return a snapshot."""
         return TransportStatistics(
