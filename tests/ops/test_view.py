@@ -379,3 +379,10 @@ def test_a_failed_drill_keeps_the_log_only_until_a_later_one_passes(passed: int,
     failed = {"log_kept_why": "413", "snapshots": {"drill": {"result": "failed", "why": "413", "compared": 10}}}
     other = {"name": "r2", "snapshots": {"drill": {"result": "passed", "why": "", "compared": passed}}}
     assert said in view.troubles([READY | failed, READY | other])[0]
+
+
+def test_a_newcomer_that_the_leader_does_not_know_is_named() -> None:
+    newcomer = DOWN | {"state": "starting", "members": []}
+    assert view.doubts([READY | {"members": ["r1"]}, newcomer]) == [view.NEVER_ADDED % ("r2", "r2")]
+    assert view.doubts([READY | {"members": ["r1", "r2"]}, newcomer]) == []
+    assert view.doubts([READY | {"members": ["r1"], "role": "follower"}, newcomer]) == [], "it may be behind"

@@ -105,6 +105,10 @@ FALLS_BEHIND = (
     "%s does not keep up with the writes: if another replica fails, they wait until it has caught up"
     " - send fewer writes for a while, or give it a faster machine"
 )
+NEVER_ADDED = (
+    "%s waits to become a member, but the others know nothing of that, so the change was cut short"
+    " - `outlive members add` tries it again; `outlive members remove %s` gives it up"
+)
 RESTARTS = "restarts of the service (%s), after a fault or for a peer's snapshot: `outlive logs` says which"
 NO_DRILL = "no replica has finished a restore drill since its last start: one begins within five new snapshots"
 NOBODY_RESTORED = (
@@ -308,6 +312,7 @@ def doubts(rows: Sequence[Row]) -> list[str]:
         lines.append(f"{name} keeps ending: `outlive logs {name}` says why")
     for name in (row["name"] for row in rows if row.get("keeps_restarting") and not row.get("why_not_up")):
         lines.append(f"the service at {name} keeps being restarted: `outlive logs {name}` says why")
+    lines += [NEVER_ADDED % (name, name) for name in _never_added(rows)]
     lines += [FALLS_BEHIND % row["name"] for row in rows if row.get("falls_behind")]
     failing = dict.fromkeys(filter(None, (row.get("may_be_lost") for row in rows)))
     lines += [f"a write may be lost: {what}" for what in failing]
@@ -329,6 +334,13 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     if files := ", ".join(dict.fromkeys(file for row in rows for file in row.get("not_replicated", ()))):
         lines.append(f"the service writes files that are not replicated, and are lost with their machine: {files}")
     return lines
+
+
+def _never_added(rows: Sequence[Row]) -> list[str]:
+    """A supervisor starts a newcomer also if nobody can tell whether it was added."""
+    members = {name for row in rows if row.get("role") == "leader" for name in row.get("members", ())}
+    newcomers = [row["name"] for row in rows if "starts" in row and row.get("members") == []]
+    return [name for name in newcomers if members and name not in members]
 
 
 def _long_open(rows: Sequence[Row]) -> int:
