@@ -124,6 +124,7 @@ async def test_an_answer_in_chunks_is_taken(service: TinyService) -> None:
         (raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\nstate", close=True), "IncompleteRead"),
         (raw(b"HTTP/1.1 200 OK\r\n\r\nstate", close=True), "neither Content-Length nor chunks"),
         (raw(b"nonsense\r\n\r\n", close=True), "fails"),
+        (raw(http(b"", 200, b"Content-Type: multipart/mixed; boundary*=idna''x\r\n")), "head can't be read"),
         (hang_up, "fails"),
         (hang, "is silent for 0.2 s"),
     ],

@@ -193,6 +193,26 @@ async def test_a_service_that_still_loads_is_waited_for(pages: Pages, tmp_path: 
     assert await asyncio.to_thread(samples.differing, snapshot) is None
 
 
+@pytest.mark.parametrize(
+    "answer",
+    [
+        http(b"blob", 200, b"Content-Type: multipart/mixed; boundary*=idna''x\r\n"),
+        OK + b"Transfer-Encoding: chunked \r\n\r\n4\r\nblob\r\n0\r\n\r\n",
+    ],
+)
+async def test_any_answer_that_a_client_gets_can_be_a_sample(pages: Pages, answer: bytes) -> None:
+    """Python's own client raises at the first, which a client may have stored, and waits for more of the second."""
+    samples, pages.page = Samples(pages.address), answer
+    samples.note(get("/blob"))
+    assert len(await asyncio.to_thread(samples.take, 1)) == 1
+
+
+async def test_a_read_whose_answer_has_grown_too_large_is_not_blamed_for_a_death(pages: Pages) -> None:
+    samples, pages.page = Samples(pages.address), OK + b"Content-Length: 999999999\r\n\r\n"
+    samples.note(get("/all"))
+    assert (await asyncio.to_thread(samples.take, 1), samples.given_up) == ((), 0)
+
+
 async def test_an_answer_that_breaks_off_is_no_wrong_one(pages: Pages, tmp_path: Path) -> None:
     async def break_off(request: Request, writer: asyncio.StreamWriter) -> None:
         writer.write(pages.page[:-3])

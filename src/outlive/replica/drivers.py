@@ -103,23 +103,23 @@ class Deadline:
 # --- http ------------------------------------------------------------------------------------------------------------
 
 
-class FinalResponse(http.client.HTTPResponse):
-    """Skips interim answers, and takes as many fields as the front does.
-
-    Python's client skips only 100, and would take 103 Early Hints for the answer. It refuses more than 100 fields.
-    """
+class _FinalResponse(http.client.HTTPResponse):
+    """Skips interim answers. Python's client skips only 100, and would take 103 Early Hints for the answer."""
 
     def begin(self) -> None:
         """Read up to the end of the final head."""
         for _ in range(limits.INTERIM_RESPONSES_MAX + 1):
             self.headers = None  # type: ignore[assignment]  # or `begin` thinks that it is done
-            super().begin(_max_headers=limits.RESPONSE_HEAD_BYTES_MAX // len("a:\r\n"))  # type: ignore[call-arg]
+            try:
+                super().begin()
+            except ValueError as error:  # as of a multipart type with an odd boundary
+                raise http.client.HTTPException(f"its head can't be read: {error}") from error
             if not http.HTTPStatus.PROCESSING <= self.status < http.HTTPStatus.OK:
                 return
 
 
 @contextlib.contextmanager
-def cut_after(seconds: float, connection: socket.socket) -> Iterator[None]:
+def _cut_after(seconds: float, connection: socket.socket) -> Iterator[None]:
     """End a connection if a block takes too long. A head that drips keeps Python's client from ever returning."""
 
     def cut() -> None:
@@ -212,13 +212,13 @@ class HttpDriver:
         self, method: str, path: str, silence: float, deadline: Deadline
     ) -> Iterator[http.client.HTTPConnection]:
         connection = http.client.HTTPConnection(self._host, self._port, timeout=silence)
-        connection.response_class = FinalResponse
+        connection.response_class = _FinalResponse
         try:
             was_shared = self.is_port_shared()  # the other may stop listening as soon as it has accepted us
             connection.connect()
             if was_shared or self.is_port_shared():
                 raise Misbehaviour(f"{method} {path} is not sent: another program listens on the service's port")
-            with cut_after(deadline.left + 1, connection.sock):  # a silence that ends then too says more
+            with _cut_after(deadline.left + 1, connection.sock):  # a silence that ends then too says more
                 yield connection
         except TimeoutError as error:
             what = f"{method} {path} of the service is silent for {silence:g} s"

@@ -19,7 +19,6 @@ The first three are sampled. Only snapshots outlast the sidecar, and `misread`, 
 
 import asyncio
 import contextlib
-import http.client
 import math
 import re
 import socket
@@ -33,15 +32,17 @@ import structlog
 from outlive import limits
 from outlive.addresses import split_address
 from outlive.protocols.canonical import read_bytes
+from outlive.protocols.fields import HttpLimits
+from outlive.protocols.responses import BadResponse, ResponseParser
 from outlive.replica.answers import TRY_LATER
 from outlive.replica.calls import SERVER_TIMEOUT_SECONDS_MIN
 from outlive.replica.difference import Difference, with_sorted_keys
-from outlive.replica.drivers import FinalResponse, cut_after
+from outlive.replica.drivers import PIECE_BYTES
 from outlive.replica.fatal_reads import FatalReads
 from outlive.replica.letters import MISSING_STATE, request_line
 from outlive.storage.manifest import HASH_BYTES, Sample, chunk_hash
 from outlive.storage.snapshot_file import Snapshot
-from outlive.types import Call, Index
+from outlive.types import Call, Index, Outcome
 
 log = structlog.get_logger(room="replica")
 
@@ -53,6 +54,9 @@ _TURNED_AWAY = (302, 303, 307, 401, 403, 429)
 _NOT_UP = (0, 502, 503, 504)
 _LEFT_OUT = re.compile(rb"^(?:accept-encoding|if-[\w-]*(?:match|since)):.*\n", re.IGNORECASE | re.MULTILINE)
 """gzip writes the time into what it packs. A condition may go by a file's time, which a restore does not keep."""
+_CONTENT_TYPE = re.compile(rb"^content-type:([^;\r]*)", re.IGNORECASE | re.MULTILINE)
+_REFUSED = Outcome(502, b"", b"")
+"""What a client gets for an answer that is malformed or too large. The service lives."""
 
 
 class Probed(NamedTuple):
@@ -204,24 +208,40 @@ class Samples:
     def _ask(self, request: bytes, seconds: float) -> tuple[int, bytes]:
         """Return the status and a digest of body and type; status 0 if there is no answer in time."""
         self.fatal.sending(_line(request))
-        began_at, body = time.monotonic(), bytearray()
+        began_at = time.monotonic()
         try:
-            with socket.create_connection(self._address, seconds) as connection, cut_after(seconds, connection):
+            with socket.create_connection(self._address, seconds) as connection:
                 connection.sendall(_LEFT_OUT.sub(b"", request))
-                with FinalResponse(connection) as response:
-                    response.begin()
-                    while piece := response.read1(limits.RESPONSE_BODY_BYTES_MAX - len(body)):
-                        body += piece
-                    if time.monotonic() >= began_at + seconds:
-                        raise TimeoutError
-                    if response.length and len(body) < limits.RESPONSE_BODY_BYTES_MAX:
-                        raise http.client.IncompleteRead(b"")  # which `read1` does not; the service may be killed
-        except OSError, http.client.HTTPException:
+                answer = _receive(connection, began_at + seconds)
+        except OSError, BadResponse:
             if time.monotonic() - began_at >= min(seconds, SERVER_TIMEOUT_SECONDS_MIN):
                 self.gave_up_at = time.monotonic()
                 log.warning("a sample read got no answer in time", request=request_line(request))
             return 0, b""
-        return response.status, _digest(bytes(body), response.headers.get_content_type())
+        return answer.status, _digest(answer.body, _media_type(answer.head))
+
+
+def _receive(connection: socket.socket, deadline: float) -> Outcome:
+    """Read an answer by the rules of the front. Raises OSError if it is late, and BadResponse if it breaks off."""
+    parser = ResponseParser(HttpLimits())
+    parser.expect(b"GET")
+    while (seconds := deadline - time.monotonic()) > 0:
+        connection.settimeout(seconds)
+        if not (data := connection.recv(PIECE_BYTES)):
+            return parser.eof() or _REFUSED
+        try:
+            if answer := parser.feed(data):
+                return answer
+        except BadResponse:
+            return _REFUSED
+    raise TimeoutError
+
+
+def _media_type(head: bytes) -> bytes:
+    """Snapshots hold the hash of it, so the default has to stay."""
+    found = _CONTENT_TYPE.search(head)
+    media_type = found[1].strip().lower() if found else b""
+    return media_type if media_type.count(b"/") == 1 else b"text/plain"
 
 
 def _line(head: bytes) -> bytes:
@@ -236,7 +256,7 @@ def _keep(heads: dict[bytes, bytes], head: bytes) -> None:
         heads.pop(oldest, None)
 
 
-def _digest(body: bytes, media_type: str) -> bytes:
+def _digest(body: bytes, media_type: bytes) -> bytes:
     """Return three hashes: of the body, of that with sorted keys (an operator may ignore their order), and of its type.
 
     No other field counts. Those of a read may go by the clock or by a file's time, as Expires and ETag do.
@@ -245,7 +265,7 @@ def _digest(body: bytes, media_type: str) -> bytes:
     if len(body) <= limits.SAMPLE_JSON_BYTES_MAX:
         with contextlib.suppress(ValueError, RecursionError):
             in_order = with_sorted_keys(body)
-    return chunk_hash(body) + chunk_hash(in_order) + chunk_hash(media_type.encode())
+    return chunk_hash(body) + chunk_hash(in_order) + chunk_hash(media_type)
 
 
 def _exact(digest: bytes) -> bytes:
