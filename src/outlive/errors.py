@@ -63,7 +63,10 @@ class LogsDiffer(StorageBroken):
     """A peer's log contradicts this one. That takes more disks that lost writes than a majority can bear."""
 
     def __init__(self, what: str) -> None:
-        hint = "disks were set back: compare the copies by hand, then let those that are wrong rejoin as new members"
+        hint = (
+            "a disk was set back, and the replica that is outvoted may have the only whole log: replace none before you"
+            " have compared them, as docs/membership.md says"
+        )
         super().__init__(what, hint)
 
 
