@@ -56,7 +56,7 @@ from outlive.replica.answers import (
     count_until_set_aside,
     excused,
     first_unheard_error,
-    is_failure,
+    is_error,
     is_weakened,
     largest_side,
     matches,
@@ -260,7 +260,7 @@ class Agreement:
 
     def is_agreed_failure(self, index: Index) -> bool:
         """Say whether a majority has refused a command, or failed at it."""
-        return index <= self.agreed and is_failure(self._ledger.get(index))
+        return index <= self.agreed and is_error(self._ledger.get(index))
 
     def has_server_error(self, index: Index) -> bool:
         """Say whether the answer on record is a 5xx, which a copy that is given the command now may not repeat."""
@@ -495,7 +495,7 @@ class Agreement:
         A service that has stored the command goes with no failure, which may be that peer's own. It is asked again.
         """
         answers = self.peers_answers(index)
-        fitting = [digest for digest in answers if not (self.in_contract_state and is_failure(digest))]
+        fitting = [digest for digest in answers if not (self.in_contract_state and is_error(digest))]
         if fitting:
             self._ledger.put(index, fitting[0])
             self._flush_soon(more=False)

@@ -299,8 +299,8 @@ def broke_off(digest: bytes) -> bool:
     return digest.endswith(_BROKEN_OFF[-_BODY_BYTES:])  # which `without_fields` keeps
 
 
-def is_failure(digest: bytes) -> bool:
-    """Say whether the service refused or failed."""
+def is_error(digest: bytes) -> bool:
+    """Say whether the service refused (4xx) or failed (5xx)."""
     return status_of(digest) >= 400
 
 
@@ -359,7 +359,7 @@ def excused(digests: bytes, *, lost: bool) -> bytes:
 def _excused(digest: bytes, *, lost: bool) -> bytes:
     if broke_off(digest) and not lost:
         return digest  # or it would count in one form in a retrial, and in another in the replays after that
-    if is_failure(digest) or digest == NOT_EXECUTED or not lost:
+    if is_error(digest) or digest == NOT_EXECUTED or not lost:
         return digest[_STATUS] + _ONLY_STATUS
     return UNKNOWN
 
@@ -478,7 +478,7 @@ class Ledger:
     def first_failure(self, first: Index) -> Index:
         """Return the first command from there on that may have had no effect; 0 if there is none."""
         held = range(max(first, self.first), self.last + 1)
-        return next((index for index in held if is_failure(self.get(index))), 0)
+        return next((index for index in held if is_error(self.get(index))), 0)
 
     def run(self, first: Index, last: Index) -> bytes:
         """Return the digests from `first`, which is not before the first one held, up to `last` or the end."""
@@ -502,7 +502,7 @@ class Ledger:
             if self.names_other_request(index, request_id):
                 break
             digest = self.get(index)
-            if digest[_REQUEST] != _NO_REQUEST or is_failure(digest):
+            if digest[_REQUEST] != _NO_REQUEST or is_error(digest):
                 last = index
         return last
 

@@ -32,7 +32,7 @@ from outlive.replica.answers import (
     broke_off,
     client_status,
     differing_part,
-    is_failure,
+    is_error,
     is_undone,
     is_weakened,
     may_be_transient,
@@ -327,13 +327,13 @@ class Majority:
     def _is_in_doubt(self, index: Index, digest: bytes) -> bool:
         """Say whether a command fails now that may have succeeded just before a power cut, or under other fields."""
         is_owed = index == self._ledger.first_weakened(self.agreement.agreed)
-        return is_failure(digest) and (is_owed or self.agreement.may_have_forgotten(index))
+        return is_error(digest) and (is_owed or self.agreement.may_have_forgotten(index))
 
     def _warn_of_possible_loss(self, index: Index, command: Command, outcome: Outcome, digest: bytes) -> None:
         """Name a command that fails or is redirected now, if its first answer is not known any more."""
         if self._is_in_doubt(index, digest):
             self._name_failure(index, command, outcome, "just before the replicas went down")
-        elif is_failure(digest) and self.agreement.is_given_up(index) and self._compared_at(index) > index:
+        elif is_error(digest) and self.agreement.is_given_up(index) and self._compared_at(index) > index:
             self._name_failure(index, command, outcome, "before a dead letter was dropped")
             self._new_failures.append((index, digest))
         elif self.agreement.may_have_forgotten(index) and status_of(digest) != 304:
@@ -363,7 +363,7 @@ class Majority:
             self.mark_sound_until(index)  # no later command is at the service: `contract` allows no pipeline
         if status_of(digest) >= 500 and index > self.recalled.failed:
             self.recalled.note_server_error(index)
-        if is_failure(digest) and index > self.agreement.agreed and not self.agreement.write_and_sync():
+        if is_error(digest) and index > self.agreement.agreed and not self.agreement.write_and_sync():
             self.wrong.set(index)
 
     def _name_failure(self, index: Index, command: Command, outcome: Outcome, when: str) -> None:

@@ -35,7 +35,7 @@ from typing import NamedTuple
 
 import structlog
 
-from outlive.replica.answers import NOT_EXECUTED, SAID_503, UNKNOWN, is_failure, is_made_good, status_of
+from outlive.replica.answers import NOT_EXECUTED, SAID_503, UNKNOWN, is_error, is_made_good, status_of
 from outlive.types import Index
 
 log = structlog.get_logger(room="replica")
@@ -114,8 +114,8 @@ class Omissions:
         if ours == on_record:
             self._found_before.discard(index)
         elif is_made_good(on_record, ours):
-            self._found[index] = Finding(status, may_be_accident=is_failure(ours))
-        elif excused and is_failure(on_record) and status_of(ours) != status:
+            self._found[index] = Finding(status, may_be_accident=is_error(ours))
+        elif excused and is_error(on_record) and status_of(ours) != status:
             self._found[index] = Finding(status, may_be_accident=False)
 
     def note_no_answer(self, index: Index, status: int) -> None:
