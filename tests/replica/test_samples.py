@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from tests.replica.parts import Request, TinyService, hang_up, http
+from tests.replica.parts import Request, TinyService, free_address, hang_up, http
 from tests.storage.made import CLUSTER, made
 
 from outlive import limits
@@ -66,6 +66,12 @@ async def test_a_read_that_ends_the_service_takes_no_other_along(pages: Pages, a
     assert (await asyncio.to_thread(samples.take, 1), samples.given_up) == ((), 1)
     pages.answer = pages.serve
     assert [sample.head for sample in await asyncio.to_thread(samples.take, 1)] == [get("/kept").head]
+
+
+def test_no_read_is_blamed_if_the_service_was_gone_before_the_first() -> None:
+    samples = Samples(free_address())
+    samples.pin(get("/tags").head)
+    assert (samples.take(1), samples.given_up) == ((), 0)
 
 
 def test_peers_are_told_once_of_the_newest_reads() -> None:

@@ -55,7 +55,8 @@ _NOT_UP = (0, 502, 503, 504)
 _LEFT_OUT = re.compile(rb"^(?:accept-encoding|if-[\w-]*(?:match|since)):.*\n", re.IGNORECASE | re.MULTILINE)
 """gzip writes the time into what it packs. A condition may go by a file's time, which a restore does not keep."""
 _CONTENT_TYPE = re.compile(rb"^content-type:([^;\r]*)", re.IGNORECASE | re.MULTILINE)
-_REFUSED = Outcome(502, b"", b"")
+_NOT_SENT = (0, b"nobody listens")
+_MALFORMED = Outcome(502, b"", b"")
 """What a client gets for an answer that is malformed or too large. The service lives."""
 
 
@@ -125,12 +126,16 @@ class Samples:
         Only the first that gets no answer is given up. The service may be gone then, and the next checkpoint needs the
         others: without them, a deploy would go ahead from an export that forgets state.
         """
-        samples, until, may_be_gone = [], time.monotonic() + limits.SAMPLING_SECONDS_MAX, False
+        samples, until = [], time.monotonic() + limits.SAMPLING_SECONDS_MAX
+        has_sent = may_be_gone = False
         for head in dict.fromkeys([self._pinned, *reversed((self._recent | self._untold).values())]):
             if not head or not self._may_ask(head) or time.monotonic() > until:
                 continue
             request = read_bytes(head, index, b"")
             first = self._ask(request, limits.SAMPLE_SECONDS_MAX)
+            if first == _NOT_SENT and not has_sent:
+                break  # the service was gone before, so no read is to blame
+            has_sent = True
             status, digest = self._ask(request, limits.SAMPLE_SECONDS_MAX) if first[0] == 200 else first
             if status == 200 and first == (status, digest):
                 samples.append(Sample(head, digest))
@@ -207,12 +212,14 @@ class Samples:
 
     def _ask(self, request: bytes, seconds: float) -> tuple[int, bytes]:
         """Return the status and a digest of body and type; status 0 if there is no answer in time."""
-        self.fatal.sending(_line(request))
         began_at = time.monotonic()
         try:
             with socket.create_connection(self._address, seconds) as connection:
+                self.fatal.sending(_line(request))
                 connection.sendall(_LEFT_OUT.sub(b"", request))
                 answer = _receive(connection, began_at + seconds)
+        except ConnectionRefusedError:
+            return _NOT_SENT
         except OSError, BadResponse:
             if time.monotonic() - began_at >= min(seconds, SERVER_TIMEOUT_SECONDS_MIN):
                 self.gave_up_at = time.monotonic()
@@ -228,12 +235,12 @@ def _receive(connection: socket.socket, deadline: float) -> Outcome:
     while (seconds := deadline - time.monotonic()) > 0:
         connection.settimeout(seconds)
         if not (data := connection.recv(PIECE_BYTES)):
-            return parser.eof() or _REFUSED
+            return parser.eof() or _MALFORMED
         try:
             if answer := parser.feed(data):
                 return answer
         except BadResponse:
-            return _REFUSED
+            return _MALFORMED
     raise TimeoutError
 
 
