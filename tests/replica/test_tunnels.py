@@ -1,11 +1,13 @@
 """Asking a service to go on in WebSocket: it says yes, no, nonsense or nothing."""
 
 import asyncio
+import socket
+import struct
 from collections.abc import AsyncIterator
 from typing import cast
 
 import pytest
-from tests.replica.parts import Answer, TinyService, call, free_address, hang, hang_up, http, raw, until
+from tests.replica.parts import Answer, Request, TinyService, call, free_address, hang, hang_up, http, raw, until
 
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.broken_off import BAD_UPSTREAM
@@ -112,6 +114,24 @@ async def test_any_other_answer_ends_the_connection(
     service.answer = answer
     assert await ask(tunnels) == (outcome, None)
     await until(lambda: len(tunnels) == 0)
+
+
+@pytest.mark.parametrize("is_dying", [False, True])
+async def test_an_answer_without_a_length_is_whole_only_if_the_service_lives(
+    tunnels: Tunnels, service: TinyService, is_dying: bool
+) -> None:
+    service.answer, tunnels.is_dying = raw(b"HTTP/1.1 200 OK\r\n\r\nhalf", close=True), lambda: is_dying
+    assert await ask(tunnels) == (BAD_UPSTREAM if is_dying else Outcome(200, b"", b"half"), None)
+
+
+async def test_an_answer_without_a_length_does_not_end_by_a_reset(tunnels: Tunnels, service: TinyService) -> None:
+    async def reset(request: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(b"HTTP/1.1 200 OK\r\n\r\nhalf")
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        writer.transport.abort()
+
+    service.answer = reset
+    assert await ask(tunnels) == (BAD_UPSTREAM, None)
 
 
 async def test_a_service_that_says_nothing_is_given_up_at_the_deadline(tunnels: Tunnels, service: TinyService) -> None:

@@ -31,8 +31,16 @@ class Upgrade(asyncio.Protocol):
 
     _transport: asyncio.Transport
 
-    def __init__(self, http: HttpLimits, call: Call, accept: bytes | None, on_gone: Callable[[Upgrade], None]) -> None:
+    def __init__(
+        self,
+        http: HttpLimits,
+        call: Call,
+        accept: bytes | None,
+        on_gone: Callable[[Upgrade], None],
+        is_dying: Callable[[], bool],
+    ) -> None:
         self.lost = False
+        self._is_dying = is_dying
         self._one_way = accept is None
         self._data = events_bytes(call) if accept is None else upgrade_bytes(call)
         self._parser = ResponseParser(http, accept, events=accept is None)
@@ -87,8 +95,15 @@ class Upgrade(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Learn what the end of the connection means for the answer."""
         self.lost = True
-        self._advance(self._parser.eof)
+        self._advance(lambda: self._at_end(was_reset=exc is not None))
         self._on_gone(self)
+
+    def _at_end(self, *, was_reset: bool) -> Outcome | None:
+        """An answer that ends with its connection looks whole, also if it was cut off."""
+        outcome = self._parser.eof()
+        if was_reset or self._is_dying():
+            raise BadResponse("the answer was cut off")
+        return outcome
 
     def _advance(self, parse: Callable[[], Outcome | None]) -> None:
         if self._answered.done():
@@ -108,6 +123,8 @@ class Tunnels:
     """Upgrades of the service at `address` ("host:port"), and the tunnels they became; at most `tunnels_max`."""
 
     def __init__(self, address: str, http: HttpLimits, tunnels_max: int) -> None:
+        self.is_dying: Callable[[], bool] = lambda: False
+        """Whether the service has died, or is just about to: `Service.is_dying`."""
         self._address = split_address(address)
         self._http = http
         self._tunnels_max = tunnels_max
@@ -141,7 +158,7 @@ class Tunnels:
         `done` is called once: with an answer that goes on and what to join, or another answer alone. `deadline` is in
         the event loop's time.
         """
-        upgrade = Upgrade(self._http, call, accept, self._on_gone)
+        upgrade = Upgrade(self._http, call, accept, self._on_gone, self.is_dying)
         self._upgrades.add(upgrade)
         self._opening.start(self._open(upgrade, deadline, done))
 

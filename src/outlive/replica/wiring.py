@@ -126,6 +126,7 @@ class Copy:
             upstream.watch(service)
         self.pool.gives_way = self.passes.gives_way = self._may_wait_behind_reads
         self.tunnels = Tunnels(address, http, options.tunnels_max)
+        self.tunnels.is_dying = service.is_dying
         peers = MeshChannel(mesh, Channel.ANSWERS)
         new_id = functools.partial(world.rng.randbytes, ID_BYTES)
         self.majority = majority = Majority(
