@@ -119,7 +119,7 @@ IN_FLIGHT_MAX = 2048
 """Calls one replica holds for its clients; past it new ones are refused with 503 `overloaded`."""
 
 IN_FLIGHT_BYTES_MAX = 32 * 1024 * 1024
-"""Bytes of those calls."""
+"""Bytes of the writes among those calls; the bodies of the others may have as many again."""
 
 SESSION_WINDOW = 131_072
 """Index positions for which a stored outcome answers a retry (P4)."""

@@ -63,10 +63,12 @@ class Copy:
         self.desk.submit(call(body), key, fingerprint, deadline, replies.append)
         return replies
 
-    def read(self, mode: ReadMode = ReadMode.LINEARIZABLE, at_least: Index = 0, seconds: float = 60) -> list[Reply]:
+    def read(
+        self, mode: ReadMode = ReadMode.LINEARIZABLE, at_least: Index = 0, seconds: float = 60, body: bytes = b""
+    ) -> list[Reply]:
         replies: list[Reply] = []
         deadline = asyncio.get_running_loop().time() + seconds
-        self.desk.read(call(method=b"GET"), mode, at_least, deadline, replies.append)
+        self.desk.read(call(body, method=b"POST" if body else b"GET"), mode, at_least, deadline, replies.append)
         return replies
 
     def proposed(self) -> list[Command]:

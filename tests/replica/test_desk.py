@@ -342,6 +342,25 @@ async def test_calls_past_the_bound_are_refused(copy: Copy, monkeypatch: pytest.
     assert copy.desk.in_flight() == 3
 
 
+async def test_reads_that_wait_leave_room_for_writes(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Any client can make them wait, by naming an index that is far ahead."""
+    monkeypatch.setattr(limits, "IN_FLIGHT_MAX", 4)
+    *held, last = (copy.read(at_least=10**9) for _ in range(4))
+    assert (await answer(copy.submit())).outcome.status == 200
+    assert (await answer(last)).outcome == OVERLOADED
+    assert not any(held)
+
+
+async def test_the_bodies_of_waiting_reads_are_bounded(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "IN_FLIGHT_BYTES_MAX", 1000)
+    first = copy.read(ReadMode.STALE, at_least=1, body=bytes(2000))
+    assert (await answer(copy.read(body=b"x"))).outcome == OVERLOADED
+    assert (await answer(copy.read())).outcome.status == 200
+    assert (await answer(copy.submit())).outcome.status == 200
+    await answer(first)
+    assert (await answer(copy.read(body=b"x"))).outcome.status == 200
+
+
 async def test_passed_calls_past_their_bound_leave_room_for_what_they_ask(
     copy: Copy, service: TinyService, monkeypatch: pytest.MonkeyPatch
 ) -> None:

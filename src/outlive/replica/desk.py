@@ -314,7 +314,7 @@ class AnswerDesk:
         passing = mode is ReadMode.PASS
         stale = mode is ReadMode.STALE and self._readiness.serves_stale
         refusal = self._refusal(serving=not (passing or stale))
-        if passing and self._reads.passing >= limits.PASSED_MAX:
+        if refusal is None and not self._reads.has_room(call, mode):
             refusal = Reply(OVERLOADED, 0)
         if refusal is not None:
             done(refusal)

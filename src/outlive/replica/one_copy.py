@@ -149,7 +149,7 @@ class OneCopy:
         def done(reply: Reply) -> None:
             self._channel.send((peer,), CODEC.encode(Answer(ask.id, reply)))
 
-        if self._is_ready() and len(self._reads) < limits.IN_FLIGHT_MAX:
+        if self._is_ready() and self._reads.has_room(ask.call, ReadMode.LINEARIZABLE):
             deadline = self._loop.time() + ask.wait_ms / 1000
             self._reads.take(Read(ask.call, ReadMode.LINEARIZABLE, ask.at_least, deadline, done))
         else:

@@ -115,7 +115,7 @@ class Read:
 
 
 class Reads:
-    """The waiting room for reads. Callers bound how many there are (`len`)."""
+    """The waiting room for reads. Callers ask `has_room` first."""
 
     def __init__(
         self,
@@ -142,6 +142,7 @@ class Reads:
         """In the order of their coming, in which they are also given up."""
         self.passing = 0
         """How many of them are passed calls."""
+        self._body_bytes = 0
         self._barred: list[Read] = []
         """Reads that wait for the next barrier to be asked for."""
         self._asking = False
@@ -154,10 +155,17 @@ class Reads:
     def __len__(self) -> int:
         return len(self._open)
 
+    def has_room(self, call: Call, mode: ReadMode) -> bool:
+        """Say whether one more may wait. A quarter of all places is left to writes, for any client can park a read."""
+        is_full = len(self._open) >= limits.IN_FLIGHT_MAX - limits.IN_FLIGHT_MAX // 4
+        is_full |= mode is ReadMode.PASS and self.passing >= limits.PASSED_MAX
+        return not (is_full or (call.body and self._body_bytes >= limits.IN_FLIGHT_BYTES_MAX))
+
     def take(self, read: Read) -> None:
         """Take a call and see to its answer."""
         self._open[read] = None
         self.passing += read.mode is ReadMode.PASS
+        self._body_bytes += len(read.call.body)
         if read.mode is ReadMode.LINEARIZABLE:
             # The barrier lies no earlier, unless a disk was set back. Then the read must not miss what was answered.
             read.at_least = max(read.at_least, self._agreement.agreed)
@@ -318,6 +326,7 @@ class Reads:
         if read in self._open:
             del self._open[read]
             self.passing -= read.mode is ReadMode.PASS
+            self._body_bytes -= len(read.call.body)
             read.done(reply)
 
 
