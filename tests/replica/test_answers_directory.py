@@ -18,7 +18,7 @@ async def test_a_rescue_right_after_a_kill_keeps_the_answers_that_have_left(tmp_
     await until(lambda: three.views[ONE].agreement.may_leave == 2)
     left = shutil.copytree(tmp_path / "r1", tmp_path / "killed" / "r1")
     answers_directory.forget_lost_answers(Held(2), left, ())
-    assert Three(left.parent, 2).views[ONE].agreement.is_agreed_failure(1)
+    assert Three(left.parent, 2).views[ONE].agreement.is_agreed_error(1)
 
 
 def test_a_replica_whose_answers_are_gone_may_start_once_it_is_rescued(tmp_path: Path) -> None:

@@ -258,7 +258,7 @@ class Agreement:
             what = f"most replicas have set command {index} aside, though a majority had answered it"
             raise outvoted(self._ledger.outvoted, what)
 
-    def is_agreed_failure(self, index: Index) -> bool:
+    def is_agreed_error(self, index: Index) -> bool:
         """Say whether a majority has refused a command, or failed at it."""
         return index <= self.agreed and is_error(self._ledger.get(index))
 

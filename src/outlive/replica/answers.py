@@ -475,7 +475,7 @@ class Ledger:
         statuses = ((index, status_of(self.get(index))) for index in range(first, last + 1))
         return {index: status for index, status in statuses if status >= 500}
 
-    def first_failure(self, first: Index) -> Index:
+    def first_error(self, first: Index) -> Index:
         """Return the first command from there on that may have had no effect; 0 if there is none."""
         held = range(max(first, self.first), self.last + 1)
         return next((index for index in held if is_error(self.get(index))), 0)

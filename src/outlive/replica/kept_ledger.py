@@ -354,7 +354,7 @@ def cut_file(path: Path, kind: bytes, held: Held, mark: Callable[[Index], None])
         if other := next((index for index, request in held.in_doubt if ledger.names_other_request(index, request)), 0):
             last = min(last, other - 1)
             mark(other)
-        if failure := ledger.first_failure(last + 1):
+        if failure := ledger.first_error(last + 1):
             mark(failure)
         if ledger.first <= last:
             ledger.cut(last)

@@ -435,7 +435,7 @@ class Majority:
     @property
     def may_be_lost(self) -> str:
         """Name the last request that most copies fail now, and that may have succeeded before."""
-        return next((what for index, what in reversed(self._maybe_lost) if self.agreement.is_agreed_failure(index)), "")
+        return next((what for index, what in reversed(self._maybe_lost) if self.agreement.is_agreed_error(index)), "")
 
     def heed(self, index: Index) -> Verdict:
         """Return what comes of the note at `index`: for most nothing that is compared."""

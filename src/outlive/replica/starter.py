@@ -190,7 +190,7 @@ class Starter:
         for index in seen:
             if self._majority.broke_off_before(index):
                 continue  # it may have failed after it sent the status
-            if not (index in errors or agreement.is_agreed_failure(index) or agreement.was_not_executed(index)):
+            if not (index in errors or agreement.is_agreed_error(index) or agreement.was_not_executed(index)):
                 break  # a success that the service lacks: it has lost some of its state
             if index in errors:
                 agreement.omissions.leave_out(index, errors[index])
