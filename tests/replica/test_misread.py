@@ -4,13 +4,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.replica.parts import TinyService, http, raw
 from tests.storage.made import CLUSTER, made
 
 from outlive.replica.difference import Difference
+from outlive.replica.drill import Stage
 from outlive.replica.drill_verdict import DrillReport
+from outlive.replica.drivers import HttpDriver
 from outlive.replica.misread import KeptMisread, Misread
 from outlive.replica.read_back import ReadBack
-from outlive.replica.samples import ANSWER, NO_ANSWER, place_of
+from outlive.replica.samples import ANSWER, NO_ANSWER, Samples, place_of
 from outlive.storage.snapshots import SnapshotStore
 
 WRONG = Misread("one", Difference("GET /notes/1", ANSWER, ""))
@@ -54,3 +57,21 @@ def test_only_a_read_that_a_client_has_sent_is_kept_for_the_next_version(tmp_pat
     file, head = tmp_path / "misread.json", b"GET /notes/1?all HTTP/1.1\r\nCookie: me\r\n"
     KeptMisread(file, "one", []).learn(Misread("one", place_of(head, is_sample=is_sample)))
     assert KeptMisread(file, "two", []).last_head == (head if is_sample else b"")
+
+
+@pytest.mark.parametrize("is_dying", [False, True])
+async def test_the_state_of_a_dying_service_proves_no_loss(
+    service: TinyService, tmp_path: Path, is_dying: bool
+) -> None:
+    """An empty new worker may have given it."""
+
+    async def compare() -> DrillReport:
+        return DrillReport("failed", "the notes are gone", Difference("/notes", "", ""))
+
+    service.answer = raw(http(b"empty", 200))
+    driver, kept = HttpDriver(service.address, "/", "/"), KeptMisread(tmp_path / "misread.json", "one", [])
+    read_back = ReadBack(driver, Samples(service.address), Stage(tmp_path / "stage", compare), "one", kept)
+    snapshot = made(SnapshotStore(tmp_path / "snapshots", CLUSTER), 1, version="one")
+    doubt = await read_back.check(snapshot, lambda: is_dying)
+    assert doubt is not None
+    assert (doubt.certain, doubt.unread) == (not is_dying, is_dying)
