@@ -116,12 +116,23 @@ async def test_any_other_answer_ends_the_connection(
     await until(lambda: len(tunnels) == 0)
 
 
-@pytest.mark.parametrize("is_dying", [False, True])
-async def test_an_answer_without_a_length_is_whole_only_if_the_service_lives(
-    tunnels: Tunnels, service: TinyService, is_dying: bool
-) -> None:
-    service.answer, tunnels.is_dying = raw(b"HTTP/1.1 200 OK\r\n\r\nhalf", close=True), lambda: is_dying
-    assert await ask(tunnels) == (BAD_UPSTREAM if is_dying else Outcome(200, b"", b"half"), None)
+async def test_an_answer_may_end_with_its_connection(tunnels: Tunnels, service: TinyService) -> None:
+    service.answer = raw(b"HTTP/1.1 200 OK\r\n\r\nall", close=True)
+    assert await ask(tunnels) == (Outcome(200, b"", b"all"), None)
+
+
+@pytest.mark.parametrize("sent", [b"HTTP/1.1 200 OK\r\n\r\nhalf", http(b"a stranger's", 200), SWITCH])
+async def test_no_answer_is_taken_from_a_dying_service(tunnels: Tunnels, service: TinyService, sent: bytes) -> None:
+    service.answer, tunnels.is_dying = raw(sent, close=True), lambda: bool(service.got)
+    assert await ask(tunnels) == (BAD_UPSTREAM, None)
+
+
+@pytest.mark.parametrize("looks", [[True], [False, True]], ids=["before connecting", "after connecting"])
+async def test_nothing_is_sent_to_a_stranger(tunnels: Tunnels, service: TinyService, looks: list[bool]) -> None:
+    service.answer, tunnels.is_dying = raw(SWITCH), iter(looks).__next__
+    assert await ask(tunnels) == (SERVICE_DOWN, None)
+    await until(lambda: len(tunnels) == 0)
+    assert not service.got
 
 
 async def test_an_answer_without_a_length_does_not_end_by_a_reset(tunnels: Tunnels, service: TinyService) -> None:

@@ -52,8 +52,10 @@ class Upgrade(asyncio.Protocol):
         """Whether what follows the answer belongs to it."""
         return self._parser.goes_on
 
-    async def answer(self) -> Outcome:
-        """Return the answer; if it is no longer waited for, the connection is cut. Raises BadResponse."""
+    async def ask(self) -> Outcome:
+        """Send the call, and return its answer; if nobody waits any more, the connection is cut. Raises BadResponse."""
+        if not self._transport.is_closing():
+            self._transport.write(self._data)
         try:
             return await self._answered
         except asyncio.CancelledError:
@@ -78,15 +80,15 @@ class Upgrade(asyncio.Protocol):
 
     def close(self) -> None:
         """End the connection."""
+        self._answered.cancel()  # if it was never asked, nobody would take the error of its end
         self._transport.close()
 
     # --- what the event loop tells ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Send the request."""
+        """Keep the transport."""
         self._transport = cast("asyncio.Transport", transport)  # uvloop's transports are of no asyncio class
         self._parser.expect(b"GET")
-        self._transport.write(self._data)
 
     def data_received(self, data: bytes) -> None:
         """Take bytes of the answer; what follows it is left unread."""
@@ -95,21 +97,16 @@ class Upgrade(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Learn what the end of the connection means for the answer."""
         self.lost = True
-        self._advance(lambda: self._at_end(was_reset=exc is not None))
+        self._advance(self._parser.eof, was_reset=exc is not None)
         self._on_gone(self)
 
-    def _at_end(self, *, was_reset: bool) -> Outcome | None:
-        """An answer that ends with its connection looks whole, also if it was cut off."""
-        outcome = self._parser.eof()
-        if was_reset or self._is_dying():
-            raise BadResponse("the answer was cut off")
-        return outcome
-
-    def _advance(self, parse: Callable[[], Outcome | None]) -> None:
+    def _advance(self, parse: Callable[[], Outcome | None], *, was_reset: bool = False) -> None:
         if self._answered.done():
             return
         try:
             outcome = parse()
+            if outcome is not None and (was_reset or self._is_dying()):
+                raise BadResponse("the answer may be cut off, or a stranger's")
         except BadResponse as error:
             self._answered.set_exception(error)
             return
@@ -124,7 +121,7 @@ class Tunnels:
 
     def __init__(self, address: str, http: HttpLimits, tunnels_max: int) -> None:
         self.is_dying: Callable[[], bool] = lambda: False
-        """Whether the service has died, or is just about to: `Service.is_dying`."""
+        """Whether the service has died, is about to, or shares its port with a stranger: `Service.is_dying`."""
         self._address = split_address(address)
         self._http = http
         self._tunnels_max = tunnels_max
@@ -173,19 +170,28 @@ class Tunnels:
         self._last_gone_at = asyncio.get_running_loop().time()
 
     async def _open(self, upgrade: Upgrade, deadline: float, done: Callable[[Outcome, Upgrade | None], None]) -> None:
-        if isinstance(await connect(self._address, lambda: upgrade), CallFailed):
+        if not await self._connect(upgrade):
             self._upgrades.discard(upgrade)
             done(SERVICE_DOWN, None)
             return
         try:
             async with asyncio.timeout_at(deadline):
-                outcome = await upgrade.answer()
+                outcome = await upgrade.ask()
         except TimeoutError:
             outcome = READ_TIMEOUT
         except BadResponse:
             outcome = BAD_UPSTREAM
-        if upgrade.goes_on and not upgrade.lost:
+        if upgrade.goes_on and not upgrade.lost and outcome is not BAD_UPSTREAM:
             done(outcome, upgrade)
         else:
             upgrade.close()
             done(BAD_UPSTREAM if upgrade.goes_on else outcome, None)
+
+    async def _connect(self, upgrade: Upgrade) -> bool:
+        """Say whether it has reached the service. A stranger on its port may stop listening once it has accepted us."""
+        if self.is_dying() or isinstance(await connect(self._address, lambda: upgrade), CallFailed):
+            return False
+        if self.is_dying():
+            upgrade.close()
+            return False
+        return True

@@ -56,7 +56,7 @@ class Upstream:
         self.patient: Callable[[], bool] = lambda: False
         """Whether calls get more time, since the command is known to end: see `Applier._is_patient`."""
         self.is_dying: Callable[[], bool] = lambda: False
-        """Whether the service has died, or is just about to: `Service.is_dying`."""
+        """Whether the service has died, is about to, or shares its port with a stranger: `Service.is_dying`."""
         self.is_proxied: Callable[[], bool] = lambda: False
         """Whether connections lead to a proxy in front of the process with the state."""
         self.gives_way: Callable[[], bool] = lambda: False
