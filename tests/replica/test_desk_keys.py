@@ -9,11 +9,13 @@ from tests.replica.parts import (
     TinyService,
     batch_of,
     command,
+    http,
+    raw,
     until,
 )
 
 from outlive import limits
-from outlive.replica.answers import NOT_EXECUTED
+from outlive.replica.answers import NOT_EXECUTED, AnswerDigest
 from outlive.replica.desk import KEY_IN_FLIGHT, NOT_KNOWN_YET
 from outlive.replica.letters import OLD_HALT, letter, refusal_for
 from outlive.replica.sessions import KEY_REUSED
@@ -37,6 +39,19 @@ async def test_a_retry_gets_the_stored_answer_at_its_old_index(copy: Copy, servi
     assert (first.replayed, retry.replayed) == (False, True)
     assert service.bodies() == [b"a", b"b"]
     assert copy.desk.statistics().replayed == 1
+
+
+@pytest.mark.parametrize(("size", "is_kept"), [(900, True), (15_000, False)])
+async def test_little_is_stored_of_fields_that_are_not_compared(
+    copy: Copy, service: TinyService, size: int, is_kept: bool
+) -> None:
+    """They don't count towards the stored bytes, so a service that echoes them could fill the memory."""
+    compared = b"Location: /%b\r\n" % (b"x" * 2000)
+    head = compared + b"Server-Timing: %b\r\n" % (b"x" * size)
+    service.answer = raw(http(b"done", 201, head))
+    first, retry = [(await answer(copy.submit(key=b"k"))).outcome for _ in range(2)]
+    assert (first.head, retry.head) == (head, head if is_kept else compared)
+    assert AnswerDigest()(retry) == AnswerDigest()(first)
 
 
 async def test_a_retry_at_another_replica_gets_the_stored_answer_too(copy: Copy, service: TinyService) -> None:

@@ -8,7 +8,7 @@ that two digests tell which part differs.
     fields    4 bytes of BLAKE2b over the field lines, sorted by name; in a redirect, the first two are of `Location`
     body      8 bytes of BLAKE2b
 
-A *failure* is a refusal (4xx) or a server error (5xx). Of a refusal, fields and body are left out, and of a server
+An *error* is a refusal (4xx) or a server error (5xx). Of a refusal, fields and body are left out, and of a server
 error all but the status. A success that is `broken_off` has the service's status, and a mark for fields and body.
 
     an answer   status   request   fields      body
@@ -47,7 +47,7 @@ UNKNOWN says that there is no answer to hold a copy to. It matches every digest,
     an index outside the ledger                `Ledger.get`              a copy starts from a snapshot after it
                                                                          (`Agreement.gap_end`)
 
-A copy that has lost its answer and hears only of failures is rebuilt and asked again. If it gives no answer then
+A copy that has lost its answer and hears only of errors is rebuilt and asked again. If it gives no answer then
 either, it stands before the command until the others agree, or an operator decides (`Suspects.try_report`).
 """
 
@@ -99,6 +99,7 @@ _EXPIRY = re.compile(rb";\s*expires=[^;]*", re.IGNORECASE)
 """Of a cookie: its server counts it from the moment of the answer."""
 _HEADS_MAX = 1024
 _PATH_BYTES = 32
+_UNCOUNTED_BYTES_MAX = 1024
 
 
 class WrongAnswer(NamedTuple):
@@ -116,7 +117,7 @@ class AnswerDigest:
     `copy_paths` matches all those directories: a client may name any copy's, and equal texts have to stay equal.
     Addresses count, for a service that stores its own is not the same everywhere.
 
-    Of failures only the status counts: what explains them names times, addresses in memory, or any one of
+    Of errors only the status counts: what explains them names times, addresses in memory, or any one of
     several things that are wrong.
     """
 
@@ -143,6 +144,14 @@ class AnswerDigest:
         if outcome.status >= 400:
             return limits.REFUSAL_BYTES_KEPT
         return self._head(outcome.head)[1] + self._weight(outcome.body)
+
+    def to_store(self, outcome: Outcome) -> Outcome:
+        """Return what is stored of a success. Fields that `shared_bytes` doesn't count stay only if they are short."""
+        if outcome.status >= 400 or len(outcome.head) <= _UNCOUNTED_BYTES_MAX:
+            return outcome
+        meant = b"".join(line + b"\r\n" for _, line in self._meant(outcome.head))
+        is_short = len(outcome.head) - len(meant) <= _UNCOUNTED_BYTES_MAX
+        return outcome if is_short else Outcome(outcome.status, meant, outcome.body)
 
     def _head(self, head: bytes) -> tuple[bytes, int]:
         known = self._heads.get(head)

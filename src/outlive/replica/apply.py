@@ -447,7 +447,7 @@ class Applier:
     def _finish(self, turn: Turn, command: Command, outcome: Outcome, digest: bytes) -> None:
         # What was forgotten counts for nothing, or its request id could be forgotten here earlier than elsewhere.
         shared_bytes = 0 if digest == UNKNOWN else self.majority.digest_of.shared_bytes(outcome)
-        self.sessions.store(turn.index, command, outcome, shared_bytes)
+        self.sessions.store(turn.index, command, self.majority.digest_of.to_store(outcome), shared_bytes)
         self._record(turn, command, outcome, digest)
 
     def _record(self, turn: Turn, command: Command, outcome: Outcome, digest: bytes, *, replayed: bool = False) -> None:
