@@ -2,16 +2,18 @@
 
 import asyncio
 import random
+import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 from tests.replica.parts import Request, TinyService, free_address, hang_up, http
 from tests.storage.made import CLUSTER, made
 
 from outlive import limits
-from outlive.replica.samples import ANSWER, KEY_ORDER, NO_ANSWER, Samples
+from outlive.replica.samples import ANSWER, GIVEN_UP, KEY_ORDER, NO_ANSWER, Samples
 from outlive.storage.manifest import HASH_BYTES, Sample
 from outlive.storage.snapshots import SnapshotStore
 from outlive.types import Call
@@ -72,6 +74,31 @@ def test_no_read_is_blamed_if_the_service_was_gone_before_the_first() -> None:
     samples = Samples(free_address())
     samples.pin(get("/tags").head)
     assert (samples.take(1), samples.given_up) == ((), 0)
+
+
+async def test_the_read_before_a_refused_connection_is_blamed() -> None:
+    def answer_and_end(listener: socket.socket) -> None:
+        with listener:
+            served, _ = listener.accept()
+        with served:
+            served.recv(4096)
+            served.sendall(http(b"", 404))
+
+    listener = socket.create_server(("127.0.0.1", 0))
+    samples = Samples(f"127.0.0.1:{listener.getsockname()[1]}")
+    samples.hear([get("/kept").head, get("/fatal").head])
+    with capture_logs() as logs:
+        await asyncio.gather(asyncio.to_thread(answer_and_end, listener), asyncio.to_thread(samples.take, 1))
+    assert [line["request"] for line in logs if line["event"] == GIVEN_UP] == ["GET /fatal"]
+
+
+@pytest.mark.parametrize("looks", [[True], [False, True]], ids=["before connecting", "after connecting"])
+async def test_no_read_is_sent_to_a_stranger(pages: Pages, looks: list[bool]) -> None:
+    """It has the cookies of a client."""
+    samples = Samples(pages.address)
+    samples.is_port_shared = lambda: bool(looks) and looks.pop(0)
+    samples.note(get("/me"))
+    assert (await asyncio.to_thread(samples.take, 1), samples.given_up, pages.got) == ((), 0, [])
 
 
 def test_peers_are_told_once_of_the_newest_reads() -> None:

@@ -279,8 +279,8 @@ def copy(
     process = service(config)
     world = World(lambda: time.time_ns() // 1_000_000, random.SystemRandom())
     kept = saving(config)
-    if kept is not None and isinstance(kept.driver, HttpDriver):
-        kept.driver.is_port_shared = process.is_port_shared
+    if kept is not None:
+        guard_against_strangers(process, kept.driver, kept.read_back and kept.read_back.samples)
     if kept is None:
         Path(config.data_dir, grace.FILE_NAME).unlink(missing_ok=True)  # snapshots that come back get a new period
     if kept is None and not order.base.slot and (old := matching(Path(config.data_dir, "snapshots"), f"*{WHOLE}")):
@@ -298,6 +298,13 @@ def copy(
         if made.checkpoints:
             made.checkpoints.has_new_worker = process.has_new_worker
     return made
+
+
+def guard_against_strangers(process: ChildService, state: StateDriver, reads: Samples | None) -> None:
+    """Have neither the state nor a client's read sent to another program on the service's port."""
+    for client in (state, reads):
+        if isinstance(client, HttpDriver | Samples):
+            client.is_port_shared = process.is_port_shared
 
 
 def copy_paths(config: SidecarConfig) -> re.Pattern[bytes] | None:

@@ -99,7 +99,9 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path, living: Sequ
     options = compose.copy_options(config, first_life=True)
     addresses, directories = living[:2], living[2:]
     own = homes(work, [config.app.address, config.client, *addresses])
-    stand_in = StandIn(work, service, driver, compose.samples(config), options, config.snapshot.ignore, own)
+    samples = compose.samples(config)
+    compose.guard_against_strangers(service, driver, samples)
+    stand_in = StandIn(work, service, driver, samples, options, config.snapshot.ignore, own)
     given = SnapshotStore(work, config.cluster).held
     if job == "read-back":
         return await _read_back(stand_in, given[0], config, work, directories)

@@ -35,7 +35,7 @@ class DirectoryDriver:
 
     The service must have written all its state to files when it answers a call, and write nothing while it has none.
     What it keeps elsewhere, as `strays` tells, would be lost with the log, so there is no capture then. Hard links
-    and the extended attributes of users are kept, sockets and pipes are left out. So are the mode and the attributes of
+    and the extended attributes of users are kept. Left out are sockets, pipes, and the mode and the attributes of
     `directory` itself.
     """
 

@@ -55,7 +55,8 @@ _NOT_UP = (0, 502, 503, 504)
 _LEFT_OUT = re.compile(rb"^(?:accept-encoding|if-[\w-]*(?:match|since)):.*\n", re.IGNORECASE | re.MULTILINE)
 """gzip writes the time into what it packs. A condition may go by a file's time, which a restore does not keep."""
 _CONTENT_TYPE = re.compile(rb"^content-type:([^;\r]*)", re.IGNORECASE | re.MULTILINE)
-_NOT_SENT = (0, b"nobody listens")
+_NOT_SENT = (0, b"not sent")
+"""Nobody listens, or a stranger does. Only `take` tells that from no answer."""
 _MALFORMED = Outcome(502, b"", b"")
 """What a client gets for an answer that is malformed or too large. The service lives."""
 
@@ -79,6 +80,8 @@ class Samples:
     def __init__(
         self, address: str, ignored: Sequence[str] = (), is_read: Callable[[bytes], bool] = lambda head: True
     ) -> None:
+        self.is_port_shared: Callable[[], bool] = lambda: False
+        """Whether a stranger listens there: `ChildService.is_port_shared`. A read has the cookies of a client."""
         self.fatal = FatalReads()
         self.gave_up_at = -math.inf
         """When a read last ran out of time, ours or the server's. Its handler may still be at work, and hold a lock."""
@@ -123,29 +126,28 @@ class Samples:
     def take(self, index: Index) -> tuple[Sample, ...]:
         """Return the reads that the service, which rests at `index`, answers the same twice. Blocks.
 
-        Only the first that gets no answer is given up. The service may be gone then, and the next checkpoint needs the
-        others: without them, a deploy would go ahead from an export that forgets state.
+        At most one is given up: the first that gets no answer, or the last before the service is gone. The next
+        checkpoint needs the others: without them, a deploy would go ahead from an export that forgets state.
         """
         samples, until = [], time.monotonic() + limits.SAMPLING_SECONDS_MAX
-        has_sent = may_be_gone = False
+        last_sent = blamed = b""
         for head in dict.fromkeys([self._pinned, *reversed((self._recent | self._untold).values())]):
             if not head or not self._may_ask(head) or time.monotonic() > until:
                 continue
             request = read_bytes(head, index, b"")
-            first = self._ask(request, limits.SAMPLE_SECONDS_MAX)
-            if first == _NOT_SENT and not has_sent:
-                break  # the service was gone before, so no read is to blame
-            has_sent = True
+            if (first := self._ask(request, limits.SAMPLE_SECONDS_MAX)) == _NOT_SENT:
+                blamed = blamed or last_sent
+                break
+            last_sent = head
             status, digest = self._ask(request, limits.SAMPLE_SECONDS_MAX) if first[0] == 200 else first
             if status == 200 and first == (status, digest):
                 samples.append(Sample(head, digest))
-            elif may_be_gone:
-                continue
             elif not status:
-                may_be_gone = True
-                self._give_up(head)
-            elif head != self._pinned:
-                self._recent.pop(_line(head), None)
+                blamed = blamed or head
+            elif not blamed and head != self._pinned:
+                self._recent.pop(_line(head), None)  # its answer varies, or is no 200 any more
+        if blamed:
+            self._give_up(blamed)
         return tuple(samples)
 
     def _give_up(self, head: bytes) -> None:
@@ -214,7 +216,10 @@ class Samples:
         """Return the status and a digest of body and type; status 0 if there is no answer in time."""
         began_at = time.monotonic()
         try:
+            was_shared = self.is_port_shared()  # the stranger may stop listening as soon as it has accepted us
             with socket.create_connection(self._address, seconds) as connection:
+                if was_shared or self.is_port_shared():
+                    return _NOT_SENT
                 self.fatal.sending(_line(request))
                 connection.sendall(_LEFT_OUT.sub(b"", request))
                 answer = _receive(connection, began_at + seconds)

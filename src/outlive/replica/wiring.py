@@ -37,8 +37,8 @@ Nor is it told of a ruling: its sweep looks at `Majority.last_set_aside`.
 Questions are set the same way. Suspects asks Reads whether the service `is_reading`, before it lets a suspect in.
 The ordering asks Recovery whether the copy `keeps_up`, before it lets a newcomer vote.
 It asks Agreement for the `spare_voters`, and removes no other. Transfer asks it for the `gap_end`.
-Questions about real directories and processes are set by `ops/compose.py`: `Starter.can_be_emptied`, the driver's
-`is_port_shared`, and `has_new_worker` and `uses_state_dir` of Checkpoints.
+Questions about real directories and processes are set by `ops/compose.py`: `Starter.can_be_emptied`,
+`is_port_shared` of the driver and of Samples, and `has_new_worker` and `uses_state_dir` of Checkpoints.
 Applier sets two itself. The lane asks it whether to be `patient` with a command.
 Majority asks Applier what was `last_sent`, which decides whether a ruling has this copy rebuilt.
 
