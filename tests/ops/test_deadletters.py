@@ -325,16 +325,18 @@ async def test_an_undecided_command_is_set_aside_by_an_operator(
     poison = msgspec.structs.replace(command(7), head=POISON.head, body=POISON.body)
     host.ordering.propose(batch_of(poison, command(8)))
     await until(lambda: host.ordering.status().last_index == 2)
-    desk = Desk(host, tmp_path / "answers", first_life=False)
+    with monkeypatch.context() as patched:  # each rebuild starts the wait over, so the trial has to be over first
+        patched.setattr(limits, "UNDECIDED_SECONDS", 60)
+        desk = Desk(host, tmp_path / "answers", first_life=False)
+        suspects, applier = desk.copy.majority.suspects, desk.copy.applier
+        await until(lambda: suspects.awaits_ruling(1) and applier.running and applier.waiting(1))
     await until(lambda: desk.letters.summary()["undecided"])
-    await until(lambda: desk.copy.applier.waiting(1))
     assert desk.letters.summary() == NOTHING | {"dead_letters": 1, "undecided": 1}
     assert desk.copy.recovery.serves_stale
     (row,) = await desk.rows()
     assert (row["index"], row["request"], row["cause"]) == (1, "POST /poison", "undecided")
     assert (await desk.ask("POST /deadletters/1/retry"))[1]["code"] == "undecided"
     with monkeypatch.context() as patched:
-        suspects = desk.copy.majority.suspects
 
         def propose(_: Batch, *, while_low: bool) -> bool:
             patched.setattr(limits, "UNDECIDED_SECONDS", 60)
