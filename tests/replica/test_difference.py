@@ -113,6 +113,16 @@ def test_each_value_that_differs_is_named_by_its_path(pair: Pair, one: Any, othe
     assert [found.where for found in pair.of(json.dumps(one).encode(), json.dumps(other).encode())] == where
 
 
+def test_a_long_path_is_not_spelt_out_for_each_value_below_it(pair: Pair) -> None:
+    """A client may store such a document. Each restore of it took over a minute."""
+    deep = (
+        (b'{"%b":' % ("\N{GRINNING FACE}" + "~" * 499).encode()) * 400 + json.dumps([0] * 100_000).encode() + b"}" * 400
+    )
+    began = time.process_time()
+    assert [found.where for found in pair.of(*(b'{"at":%d,"doc":%b}' % (at, deep) for at in (1, 2)))] == ["/at"]
+    assert time.process_time() - began < 2
+
+
 # --- anything else ---------------------------------------------------------------------------------------------------
 
 

@@ -460,6 +460,7 @@ def _as_text(number: object) -> str:
 
 
 def _of_values(where: str, one: Any, other: Any, ignored: Sequence[str]) -> Iterator[Difference]:
+    where = _shortened(where, _MATCHED_END_CHARACTERS)  # or each value below a long path would cost its length
     if isinstance(one, dict) and isinstance(other, dict):
         for key in sorted(one.keys() | other.keys()):
             place = "{}/{}".format(where, _shortened(key).replace("~", "~0").replace("/", "~1"))
