@@ -239,3 +239,10 @@ def test_an_answer_that_only_names_the_directory_of_a_copy_counts_towards_the_st
 def test_an_answer_made_of_a_short_directory_fits_the_stored_bytes() -> None:
     outcome = Outcome(200, b"", b"/app" * (limits.RESPONSE_BODY_BYTES_MAX // 4))
     assert AnswerDigest(copy_paths=re.compile(rb"/app")).shared_bytes(outcome) < limits.SESSION_BYTES_MAX
+
+
+@pytest.mark.parametrize("expiry", [b"; expires=" + b"x" * 2000, b"; expires=x" * 200])
+def test_little_is_stored_of_a_cookies_expiry(expiry: bytes) -> None:
+    digest, given = AnswerDigest(), Outcome(200, b"Set-Cookie: a=1%b; Path=/\r\n" % expiry, b"")
+    stored = digest.to_store(given)
+    assert (len(stored.head) < 100, digest(stored)) == (True, digest(given))

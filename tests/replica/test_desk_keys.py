@@ -46,7 +46,7 @@ async def test_little_is_stored_of_fields_that_are_not_compared(
     copy: Copy, service: TinyService, size: int, is_kept: bool
 ) -> None:
     """They don't count towards the stored bytes, so a service that echoes them could fill the memory."""
-    compared = b"Location: /%b\r\n" % (b"x" * 2000)
+    compared = b"Location: /%b\r\nSet-Cookie: a=gone; Expires=Thu, 01 Jan 1970 00:00:00 GMT\r\n" % (b"x" * 2000)
     head = compared + b"Server-Timing: %b\r\n" % (b"x" * size)
     service.answer = raw(http(b"done", 201, head))
     first, retry = [(await answer(copy.submit(key=b"k"))).outcome for _ in range(2)]

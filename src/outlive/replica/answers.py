@@ -97,6 +97,7 @@ NOISE = ("Date", "Server", "Age", "Server-Timing", "X-Runtime", "X-Response-Time
 _OWN = (b"outlive-", b"log-index")
 _EXPIRY = re.compile(rb";\s*expires=[^;]*", re.IGNORECASE)
 """Of a cookie: its server counts it from the moment of the answer."""
+_EXPIRY_BYTES_MAX = 64
 _HEADS_MAX = 1024
 _PATH_BYTES = 32
 _UNCOUNTED_BYTES_MAX = 1024
@@ -149,9 +150,9 @@ class AnswerDigest:
         """Return what is stored of a success. Fields that `shared_bytes` doesn't count stay only if they are short."""
         if outcome.status >= 400 or len(outcome.head) <= _UNCOUNTED_BYTES_MAX:
             return outcome
-        meant = b"".join(line + b"\r\n" for _, line in self._meant(outcome.head))
-        is_short = len(outcome.head) - len(meant) <= _UNCOUNTED_BYTES_MAX
-        return outcome if is_short else Outcome(outcome.status, meant, outcome.body)
+        kept = b"".join(line + b"\r\n" for _, line in self._meant(outcome.head, with_expiry=True))
+        is_short = len(outcome.head) - len(kept) <= _UNCOUNTED_BYTES_MAX
+        return outcome if is_short else Outcome(outcome.status, kept, outcome.body)
 
     def _head(self, head: bytes) -> tuple[bytes, int]:
         known = self._heads.get(head)
@@ -192,13 +193,23 @@ class AnswerDigest:
         rest, paths = self._copy_paths.subn(b"", text)
         return min(len(rest) + paths * _PATH_BYTES, limits.RESPONSE_BODY_BYTES_MAX)  # one answer has to fit the table
 
-    def _meant(self, head: bytes) -> Iterable[tuple[str, bytes]]:
-        """Yield name and line of each field that carries meaning."""
+    def _meant(self, head: bytes, *, with_expiry: bool = False) -> Iterable[tuple[str, bytes]]:
+        """Yield name and line of each field that carries meaning. A cookie has no Expires, unless `with_expiry`."""
         for line in head.split(b"\r\n"):
             name = line.partition(b":")[0]
             lower = name.lower()
-            if line and lower not in self._noise and not lower.startswith(_OWN):
-                yield name.decode("latin-1"), _EXPIRY.sub(b"", line) if lower == b"set-cookie" else line
+            if not line or lower in self._noise or lower.startswith(_OWN):
+                continue
+            if lower == b"set-cookie":
+                yield name.decode("latin-1"), _EXPIRY.sub(b"", line) + (_expiry(line) if with_expiry else b"")
+            else:
+                yield name.decode("latin-1"), line
+
+
+def _expiry(cookie: bytes) -> bytes:
+    """Return the Expires that counts, unless it is too long for a date. Without it, a deletion would set the cookie."""
+    *_, last = b"", *_EXPIRY.findall(cookie)
+    return last if len(last) <= _EXPIRY_BYTES_MAX else b""
 
 
 def to_request(request_id: bytes, digest: bytes) -> bytes:

@@ -175,7 +175,8 @@ class SessionTable:
     def store(self, index: Index, command: Command, outcome: Outcome, shared_bytes: int = 0) -> None:
         """Remember an execution, and forget what its position or its size pushes out.
 
-        `shared_bytes` is what the outcome counts for: see `Session.weight`.
+        `shared_bytes` is what the outcome counts for: see `Session.weight`. A large error is cut down here. A success
+        comes cut down by `AnswerDigest.to_store`, which knows what is compared.
         """
         if outcome.status >= 400 and len(outcome.head) + len(outcome.body) > limits.REFUSAL_BYTES_KEPT:
             outcome = Outcome(outcome.status, b"", b"")
