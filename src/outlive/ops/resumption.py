@@ -66,7 +66,7 @@ UNKNOWN_VERSION = (
 )
 LOG_NOT_CHECKED = "this version could not be checked against the log: %s - see that it stores old writes as before"
 ONLY_ANSWERS = (
-    "no snapshot is used, so this version is not tried first: if it answers an old write otherwise, writes or all"
+    "this version replays the whole log untried: if it answers an old write otherwise, writes or all"
     " requests are refused, and `outlive status` says the way back - what it stores is not compared, so see to that"
 )
 GONE_HINT = (

@@ -236,7 +236,7 @@ async def _wrong_read(replay: Replay, replay_without: ReplayWithout) -> Differen
 def _status(outcomes: Mapping[Index, Outcome], index: Index) -> int:
     """Return the status of a copy's answer. What was left out changed as little as a 503.
 
-    It is 0 if that is forgotten. In a replay that means a success, for `_keep_failure` has all the others.
+    It is 0 if that is forgotten. In a replay that means a success, for `_keep_error` has all the others.
     """
     outcome = outcomes.get(index, OUTCOME_FORGOTTEN)
     return 0 if outcome == OUTCOME_FORGOTTEN else 503 if outcome == FAILED_BEFORE else service_status(outcome)

@@ -275,8 +275,8 @@ class StandIn:
         applier = Applier(past, lane, majority, options.pipeline, facts.membership)
         end = last.index
         _stop_at(applier, (*restarts, end), is_there=facts.base.index == end)
-        failures: dict[Index, Outcome] = {}
-        applier.on_applied = functools.partial(_keep_failure, failures)
+        errors: dict[Index, Outcome] = {}
+        applier.on_applied = functools.partial(_keep_error, errors)
         restorer = Restorer(store, self._driver, past, _nobody)
         is_contract = options.state == "contract"
         mode = "volatile" if is_contract else options.state  # it never goes on from a state of its own
@@ -291,7 +291,7 @@ class StandIn:
                 applier.holds = int(stop == end)  # from a snapshot of the end it would go on past that
                 await self._restart(store, applier, recovery.starter, last)
             await self._arrival(end, applier, recovery, restorer, running)
-            outcomes = failures | applier.sessions.outcomes()  # now, for a read may end the service
+            outcomes = errors | applier.sessions.outcomes()  # now, for a read may end the service
             apart = SnapshotStore(room / "end", last.manifest.cluster)  # `store` would drop it for those of restarts
             state = await asyncio.to_thread(take_state, self._driver, apart, start or last)
             misread = await self._samples.wrong_read(last, self._service.is_dying)
@@ -387,12 +387,12 @@ async def _told_index(starter: Starter) -> Index:
         raise Misbehaviour("a second copy of the service does not answer GET /last-index") from None
 
 
-def _keep_failure(failures: dict[Index, Outcome], applied: Applied) -> None:
+def _keep_error(errors: dict[Index, Outcome], applied: Applied) -> None:
     """Remember a 4xx or 5xx, which large answers after it would push out of the session table."""
     if applied.outcome.status >= 400 and not applied.replayed:
         outcome = applied.outcome
         is_ours = outcome == FAILED_BEFORE or is_broken_off(outcome)
-        failures[applied.index] = outcome if is_ours else Outcome(outcome.status, b"", b"")
+        errors[applied.index] = outcome if is_ours else Outcome(outcome.status, b"", b"")
 
 
 async def _nobody(slot: Slot) -> None:
