@@ -122,6 +122,8 @@ async def test_an_answer_in_chunks_is_taken(service: TinyService) -> None:
         (raw(http(b"", 404)), "answered with 404 - add a GET"),
         (raw(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nstate", close=True), "broke off, 4 bytes before its end"),
         (raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\nstate", close=True), "IncompleteRead"),
+        (raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n002\r\nst\r\n00", close=True), "IncompleteRead"),
+        (raw(b"HTTP/1.1 200 OK\r\nContent-Length: 0", close=True), "IncompleteRead"),
         (raw(b"HTTP/1.1 200 OK\r\n\r\nstate", close=True), "neither Content-Length nor chunks"),
         (raw(b"nonsense\r\n\r\n", close=True), "fails"),
         (raw(http(b"", 200, b"Content-Type: multipart/mixed; boundary*=idna''x\r\n")), "head can't be read"),

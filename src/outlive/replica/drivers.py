@@ -13,6 +13,7 @@ or a directory, of which nothing is known: it has to be replaced by a fresh one.
 
 import contextlib
 import http.client
+import io
 import itertools
 import os
 import select
@@ -103,11 +104,22 @@ class Deadline:
 # --- http ------------------------------------------------------------------------------------------------------------
 
 
+class _WholeLines(io.BufferedReader):
+    """Python's client takes a line that is cut off for a whole one: half of the size 0005 would end the state."""
+
+    def readline(self, size: int | None = -1, /) -> bytes:
+        line = super().readline(size)
+        if line and not line.endswith(b"\n") and len(line) != size:
+            raise http.client.IncompleteRead(line)
+        return line
+
+
 class _FinalResponse(http.client.HTTPResponse):
     """Skips interim answers. Python's client skips only 100, and would take 103 Early Hints for the answer."""
 
     def begin(self) -> None:
         """Read up to the end of the final head."""
+        self.fp = _WholeLines(self.fp.detach())
         for _ in range(limits.INTERIM_RESPONSES_MAX + 1):
             self.headers = None  # type: ignore[assignment]  # or `begin` thinks that it is done
             try:
