@@ -241,8 +241,18 @@ def test_an_answer_made_of_a_short_directory_fits_the_stored_bytes() -> None:
     assert AnswerDigest(copy_paths=re.compile(rb"/app")).shared_bytes(outcome) < limits.SESSION_BYTES_MAX
 
 
-@pytest.mark.parametrize("expiry", [b"; expires=" + b"x" * 2000, b"; expires=x" * 200])
-def test_little_is_stored_of_a_cookies_expiry(expiry: bytes) -> None:
-    digest, given = AnswerDigest(), Outcome(200, b"Set-Cookie: a=1%b; Path=/\r\n" % expiry, b"")
+@pytest.mark.parametrize(
+    "head",
+    [
+        b"Set-Cookie: a=1; expires=%b; Path=/\r\n" % (b"x" * 2000),
+        b"Set-Cookie: a=1%b\r\n" % (b"; expires=x" * 200),
+        b"Set-Cookie: a=1; expires=%b\r\n" % (b"x" * 50) * 800,
+        b"Date: 1\r\n" * 800,
+    ],
+    ids=["a long expiry", "many expiries", "many cookies", "much noise"],
+)
+def test_a_stored_answer_is_at_most_a_kibibyte_more_than_it_counts_for(head: bytes) -> None:
+    digest, given = AnswerDigest(), Outcome(200, head, b"")
     stored = digest.to_store(given)
-    assert (len(stored.head) < 100, digest(stored)) == (True, digest(given))
+    assert len(stored.head) <= digest.shared_bytes(given) + 1024
+    assert digest(stored) == digest(given)

@@ -26,7 +26,7 @@ from outlive.intercept.connection import Deadlines
 from outlive.intercept.front import Front, FrontOptions, is_read
 from outlive.intercept.server import HttpServer, ServerOptions
 from outlive.ops import drill
-from outlive.ops.layout import ANY_REPLICA, place_of
+from outlive.ops.layout import REPLICA_NAME, place_of
 from outlive.ops.mounts import enter_mounts
 from outlive.ops.procs import die_with_parent, never_wait_for_disk, weigh_session
 from outlive.ops.project import with_port
@@ -318,7 +318,7 @@ def copy_paths(config: SidecarConfig) -> re.Pattern[bytes] | None:
         return None
     home = re.escape(os.fsencode(own.parent if own.parent.name else own))  # never "/", which any text may hold
     name = b"r%d" % config.replica
-    return re.compile(home.removesuffix(name) + ANY_REPLICA if home.endswith(b"/" + name) else home)
+    return re.compile(home.removesuffix(name) + REPLICA_NAME if home.endswith(b"/" + name) else home)
 
 
 def saving(config: SidecarConfig) -> Saving | None:

@@ -28,7 +28,7 @@ OWN_NAMES = re.compile(
     r"|data|log(?:\.1)?|state-\d+|lost\+found"
 )
 """All that a run by requests puts into a replica's directory, and what a disk of its own has there."""
-ANY_REPLICA = rb"r\d{1,10}"
+REPLICA_NAME = rb"r\d{1,10}"
 """Matches the name of a replica's directory. Without a bound, an echoed run of digits would be stored for free."""
 FOREIGN_NAMED = 3
 LEFT_BY_THE_SHELL = ("OLDPWD", "_")

@@ -33,7 +33,7 @@ from outlive.config import SidecarConfig, load_sidecar
 from outlive.errors import IdentityRefused, OutliveError, StorageBroken
 from outlive.ops import compose
 from outlive.ops.drill import REPORT, SETTINGS, STARTS, Job, comeback_seconds, step_seconds
-from outlive.ops.layout import ANY_REPLICA
+from outlive.ops.layout import REPLICA_NAME
 from outlive.ops.mounts import show_home
 from outlive.ops.rundir import CLUSTER_NAME
 from outlive.ops.version import Stopped
@@ -238,7 +238,7 @@ def homes(work: Path, addresses: Sequence[str]) -> re.Pattern[bytes]:
     named = {"localhost", "127.0.0.1", *(address.rpartition(":")[0] for address in addresses)}
     hosts = b"|".join(re.escape(host.encode()) for host in named)
     ports = b"|".join(b"%d" % split_address(address)[1] for address in addresses)
-    return re.compile(rb"%b|%b/%b|%b|(?:%b):(?:%b)(?!\d)" % (own_path, run, ANY_REPLICA, replica_path, hosts, ports))
+    return re.compile(rb"%b|%b/%b|%b|(?:%b):(?:%b)(?!\d)" % (own_path, run, REPLICA_NAME, replica_path, hosts, ports))
 
 
 if __name__ == "__main__":
