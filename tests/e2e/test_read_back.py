@@ -375,3 +375,17 @@ def test_what_a_run_without_snapshots_has_rescued_stays_when_they_come_back(clus
     assert clusters.start(NOTES).stop() == 0
     cluster = clusters.start(NOTES, "--snapshot", "http")
     assert [answer.body for answer in cluster.ask_apps("/last")] == [b'{"text": "running"}'] * 3
+
+
+def test_the_example_in_the_documents_keeps_its_notes(clusters: Clusters, tmp_path: Path) -> None:
+    page = (Path(__file__).parents[2] / "docs" / "example.md").read_text()
+    (project := tmp_path / "project").mkdir()
+    (project / "app.mjs").write_text(page.split("```")[1].removeprefix("js"))
+    write_and_stop(clusters.start(["node", "app.mjs"], "--snapshot", "http", project=project))
+    cluster = clusters.start(["node", "app.mjs"], "--snapshot", "http", project=project)
+    with PersistentClient(cluster.urls()) as client:
+        assert client.write("/notes", b"restored").status == 201
+    cluster.settled()
+    (notes,) = {answer.body for answer in cluster.ask_apps("/notes")}
+    assert [note["id"] for note in json.loads(notes)] == [1, 2]
+    assert UNCONFIRMED not in cluster.log()
