@@ -147,7 +147,7 @@ class AnswerDigest:
         return self._head(outcome.head)[1] + self._weight(outcome.body)
 
     def to_store(self, outcome: Outcome) -> Outcome:
-        """Return what is stored of a success: about 1 KiB more, at most, than `shared_bytes` counts."""
+        """Return what is stored of a success: at most 1 KiB, and a byte a field, more than `shared_bytes` counts."""
         if outcome.status >= 400 or len(outcome.head) <= _UNCOUNTED_BYTES_MAX:
             return outcome
         kept = b"".join(line + b"\r\n" for _, line in self._meant(outcome.head, with_expiry=True))

@@ -195,7 +195,7 @@ class Checkpoints:
         while not at_end() or applied != self._applier.applied or self.under_way:
             applied = self._applier.applied
             await asyncio.sleep(limits.LAST_CHECKPOINT_QUIET_SECONDS)
-        self._applier.holds += 1  # what is ordered from now on is for the next start
+        self._applier.holds += 1  # for good, unless it tries again: what is ordered from now on is for the next start
         if self._halted:
             log.warning("no last snapshot is taken, since writes are refused", hint="a deploy needs one: drop first")
             return False

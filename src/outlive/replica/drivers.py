@@ -174,13 +174,20 @@ class HttpDriver:
             if not response.chunked and response.length is None:
                 raise Misbehaviour(f"the answer to GET {self._get} has neither Content-Length nor chunks")
             left = limits.SNAPSHOT_BYTES_MAX + 1 if response.length is None else response.length
-            while left and (piece := response.read1(min(left, PIECE_BYTES))):
+            while left and (piece := self._next_piece(response, left)):
                 deadline.check()
                 sink.write(piece)
                 left -= len(piece)
             if left and not response.chunked:
                 deadline.check()
                 raise Misbehaviour(f"the answer to GET {self._get} broke off, {left} bytes before its end")
+
+    def _next_piece(self, response: http.client.HTTPResponse, left: int) -> bytes:
+        """Bytes beyond the announced end are seen only if they come with the last ones, as they nearly always do."""
+        if not response.chunked and response.peek()[left:].strip():
+            what = f"the answer to GET {self._get} is longer than its Content-Length"
+            raise Misbehaviour(what, "count bytes, not characters")
+        return response.read1(min(left, PIECE_BYTES))
 
     def restore(self, size: int, pieces: Iterator[bytes]) -> None:
         """Send the state to the service. That may be silent for all of the time, as while it parses a large one."""
