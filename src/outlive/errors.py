@@ -84,3 +84,7 @@ class NetworkRefused(Misuse):
 
 class NoRun(NetworkRefused):
     """No run holds the data directory."""
+
+
+class EarlierRun(NoRun):
+    """An earlier version runs in its place, from a directory within."""

@@ -51,6 +51,15 @@ def test_nobody_waits_for_a_run_that_has_ended(
     assert not between_looks
 
 
+def test_nobody_waits_while_an_earlier_version_runs_in_its_place(outlive: Outlive, tmp_path: Path) -> None:
+    earlier = RunDirectory(tmp_path / "data" / "before-1")
+    earlier.claim()
+    done = outlive("wait", "--data-dir", str(tmp_path / "data"), "--timeout", "5")
+    earlier.release()
+    assert done.err.startswith("error: no run is going on")
+    assert done.err.endswith(f"add --data-dir {earlier.path}\n")
+
+
 def test_who_waits_is_told_why_a_service_does_not_come_up() -> None:
     row = {"name": "r2", "state": "starting", "why_not_up": "it has ended with exit code 1 - see why"}
     assert health_commands._why_late(row) == "does not come up: it has ended with exit code 1"

@@ -13,7 +13,7 @@ import msgspec
 import typer
 
 from outlive.config import RunConfig
-from outlive.errors import Misuse, NetworkRefused, NoRun
+from outlive.errors import EarlierRun, Misuse, NetworkRefused, NoRun
 from outlive.ops import checks, client, view
 from outlive.ops.checks import Finding, finding
 from outlive.ops.hosts.others import Others
@@ -114,6 +114,8 @@ def _missing(state: str, data_dir: Path | None, admin: str | None, tls: Path | N
     """Say what keeps the replicas from `state`. Raises NetworkRefused if no waiting helps, given what did `before`."""
     try:
         rows = _cluster(listener(data_dir, admin, tls))["replicas"]
+    except EarlierRun:
+        raise
     except NetworkRefused as error:
         if not isinstance(error, NoRun):
             return error.what

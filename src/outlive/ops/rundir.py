@@ -28,7 +28,7 @@ import psutil
 
 from outlive import limits
 from outlive.durable import fsync_path, remove_tree, replace_file, walk
-from outlive.errors import Broken, IdentityRefused, Misuse, NetworkRefused, NoRun, StorageBroken
+from outlive.errors import Broken, EarlierRun, IdentityRefused, Misuse, NetworkRefused, NoRun, StorageBroken
 from outlive.ops.version import (
     Stopped,
     Version,
@@ -330,10 +330,10 @@ class RunDirectory:
             raise Misuse(
                 f"this verb is for `outlive run` - {self.path}", "on a host, use systemctl or kubectl for that"
             )
-        hint = "start one with `outlive run`, or name its --data-dir; on a server, go to /etc/outlive/NAME"
+        what = f"no run is going on - {self.path}"
         if held := next((path for path in matching(self.path, "before-*") if RunDirectory(path).is_held()), None):
-            hint = f"an earlier version runs: add --data-dir {held}"
-        raise NoRun(f"no run is going on - {self.path}", hint)
+            raise EarlierRun(what, f"an earlier version runs: add --data-dir {held}")
+        raise NoRun(what, "start one with `outlive run`, or name its --data-dir; on a server, go to /etc/outlive/NAME")
 
     def is_starting(self) -> bool:
         """Whether a supervisor lives here that can't be asked anything yet."""
