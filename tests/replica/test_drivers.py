@@ -109,11 +109,6 @@ async def test_a_service_may_answer_before_it_has_read_a_large_state(status: int
             await asyncio.to_thread(restore, HttpDriver(f"127.0.0.1:{port}", "/", "/"), STATE * 100)
 
 
-async def test_a_line_break_after_the_state_does_no_harm(service: TinyService) -> None:
-    service.answer = raw(http(b"state") + b"\r\n")
-    assert await asyncio.to_thread(captured, HttpDriver(service.address, "/", "/")) == b"state"
-
-
 async def test_an_answer_in_chunks_is_taken(service: TinyService) -> None:
     service.answer = raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n")
     assert await asyncio.to_thread(captured, HttpDriver(service.address, "/", "/")) == b"abcde"
@@ -129,7 +124,7 @@ async def test_an_answer_in_chunks_is_taken(service: TinyService) -> None:
         (raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\nstate", close=True), "IncompleteRead"),
         (raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n002\r\nst\r\n00", close=True), "IncompleteRead"),
         (raw(b"HTTP/1.1 200 OK\r\nContent-Length: 0", close=True), "IncompleteRead"),
-        (raw(http(b"Zoe").replace(b"Zoe", "Zoë".encode())), "longer than its Content-Length - count bytes"),
+        (raw(http(b"Zoe\n").replace(b"Zoe", "Zoë".encode())), "longer than its Content-Length - count bytes"),
         (raw(b"HTTP/1.1 200 OK\r\n\r\nstate", close=True), "neither Content-Length nor chunks"),
         (raw(b"nonsense\r\n\r\n", close=True), "fails"),
         (raw(http(b"", 200, b"Content-Type: multipart/mixed; boundary*=idna''x\r\n")), "head can't be read"),

@@ -183,8 +183,8 @@ class HttpDriver:
                 raise Misbehaviour(f"the answer to GET {self._get} broke off, {left} bytes before its end")
 
     def _next_piece(self, response: http.client.HTTPResponse, left: int) -> bytes:
-        """Bytes beyond the announced end are seen only if they come with the last ones, as they nearly always do."""
-        if not response.chunked and response.peek()[left:].strip():
+        """Bytes beyond the announced end are seen only if they come with some before it, as they nearly always do."""
+        if not response.chunked and len(response.peek()) > left:
             what = f"the answer to GET {self._get} is longer than its Content-Length"
             raise Misbehaviour(what, "count bytes, not characters")
         return response.read1(min(left, PIECE_BYTES))
