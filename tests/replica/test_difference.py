@@ -123,6 +123,13 @@ def test_a_long_path_is_not_spelt_out_for_each_value_below_it(pair: Pair) -> Non
     assert time.process_time() - began < 2
 
 
+def test_nested_lists_are_not_sorted_again_at_each_depth(pair: Pair) -> None:
+    thread = (b'[{"at":AT},{"at":AT,"replies":' * 150) + json.dumps([*range(5000)]).encode() + b"}]" * 150
+    began = time.process_time()
+    assert pair.of(*(thread.replace(b"AT", at) for at in (b"1", b"2")), ignored=("*/at",)) == []
+    assert time.process_time() - began < 2
+
+
 # --- anything else ---------------------------------------------------------------------------------------------------
 
 

@@ -40,6 +40,9 @@ CHANCE, CLOCK, IDS, DAMAGE = "chance", "the clock", "random ids", "a damaged fil
 OTHERS_NAMED_MAX = 4
 """So many further places are named that are unlike the first and each other."""
 
+_Known = dict[int, str]
+"""What `_in_any_order` has returned, by the id of a list or object. Without it, each depth would do all below again."""
+
 _SQLITE = b"SQLite format 3\0"
 _JOURNAL_MAGIC = bytes.fromhex("d9d505f920a163d7")
 _STORED_COLUMNS = "SELECT name FROM pragma_table_xinfo(?) WHERE hidden != 2"
@@ -390,11 +393,11 @@ def _of_documents(name: str, one: str, other: str, ignored: Sequence[str]) -> It
     """Raises ValueError if one is no JSON. Nothing that a client stores may cause that: no place would be ignored."""
     told: set[Difference] = set()
     try:
-        for place in _of_values(name, _parsed(one), _parsed(other), ignored):
+        for place in _of_values(name, _parsed(one), _parsed(other), ignored, {}):
             told.add(place)
             yield place
     except RecursionError:
-        found = _of_values(name, _parsed(_shallow(one)), _parsed(_shallow(other)), ignored)
+        found = _of_values(name, _parsed(_shallow(one)), _parsed(_shallow(other)), ignored, {})
         yield from (place for place in found if place not in told)
 
 
@@ -459,46 +462,52 @@ def _as_text(number: object) -> str:
     return f"\0number {number}"
 
 
-def _of_values(where: str, one: Any, other: Any, ignored: Sequence[str]) -> Iterator[Difference]:
+def _of_values(where: str, one: Any, other: Any, ignored: Sequence[str], known: _Known) -> Iterator[Difference]:
     where = _shortened(where, _MATCHED_END_CHARACTERS)  # or each value below a long path would cost its length
     if isinstance(one, dict) and isinstance(other, dict):
         for key in sorted(one.keys() | other.keys()):
             place = "{}/{}".format(where, _shortened(key).replace("~", "~0").replace("/", "~1"))
             if key in one and key in other:
-                yield from _of_values(place, one[key], other[key], ignored)
+                yield from _of_values(place, one[key], other[key], ignored, known)
             else:
                 yield Difference(place, _ONE_SIDED, likely_cause(key, ""), "one" if key in one else "other")
     elif isinstance(one, list) and isinstance(other, list):
-        yield from _of_lists(where, one, other, ignored)
+        yield from _of_lists(where, one, other, ignored, known)
     elif one != other or isinstance(one, bool) != isinstance(other, bool):
         yield Difference(where or WHOLE, "", likely_cause(one, other))
 
 
-def _of_lists(where: str, one: list[Any], other: list[Any], ignored: Sequence[str]) -> Iterator[Difference]:
-    """Items that have only moved are compared with their like: to ignore one order must not hide those within."""
+def _of_lists(
+    where: str, one: list[Any], other: list[Any], ignored: Sequence[str], known: _Known
+) -> Iterator[Difference]:
+    """Items that have only moved are compared with their like: to ignore one order must not hide those within.
+
+    one            other          what is found
+    [1, 2]         [1, 3]         the item at 1
+    [[1, 2], 3]    [3, [2, 1]]    the order of the list, and that of its item 0
+    [{a: 1}, {a: 2}], swapped     nothing, if `a` is ignored
+    """
     if len(one) != len(other):
         yield Difference(where or WHOLE, "", CHANCE, "one" if len(one) > len(other) else "other")
         return
     pairs = [(number, number) for number in range(len(one))]
-    if (
-        sum(map(operator.ne, one, other, strict=True)) > 1
-    ):  # one item can't move alone, and sorting at every depth is slow
-        ours, theirs = ([json.dumps(_sorted(item), sort_keys=True) for item in items] for items in (one, other))
+    if sum(map(operator.ne, one, other, strict=True)) > 1:  # one item can't move alone
+        ours, theirs = ([_in_any_order(item, known) for item in items] for items in (one, other))
         if ours != theirs and sorted(ours) == sorted(theirs):
-            if ignored and _is_equal_in_place(where, one, other, ignored):
+            if ignored and _is_equal_in_place(where, one, other, ignored, known):
                 return
             yield Difference(where or WHOLE, ORDER, CHANCE)
-            pairs = [*zip(_ranking(ours), _ranking(theirs), strict=True)]
+            pairs = sorted(zip(_ranking(ours), _ranking(theirs), strict=True))
     for number, match in pairs:
-        yield from _of_values(f"{where}/{number}", one[number], other[match], ignored)
+        yield from _of_values(f"{where}/{number}", one[number], other[match], ignored, known)
 
 
-def _is_equal_in_place(where: str, one: list[Any], other: list[Any], ignored: Sequence[str]) -> bool:
+def _is_equal_in_place(where: str, one: list[Any], other: list[Any], ignored: Sequence[str], known: _Known) -> bool:
     """Items only seem to have moved if they differ in nothing but ignored fields, whose values happen to be swapped.
 
     Inner lists are not asked the same, or the work would double at each depth.
     """
-    found = (place for at in range(len(one)) for place in _of_values(f"{where}/{at}", one[at], other[at], ()))
+    found = (place for at in range(len(one)) for place in _of_values(f"{where}/{at}", one[at], other[at], (), known))
     return all(_is_ignored(place, ignored) for place in found)
 
 
@@ -506,13 +515,15 @@ def _ranking(keys: list[str]) -> list[int]:
     return sorted(range(len(keys)), key=keys.__getitem__)
 
 
-def _sorted(value: Any) -> Any:
-    """Return a value with the items of all its lists in an order of ours."""
-    if isinstance(value, dict):
-        return {key: _sorted(item) for key, item in value.items()}
-    if isinstance(value, list):
-        return sorted(map(_sorted, value), key=lambda item: json.dumps(item, sort_keys=True))
-    return value
+def _in_any_order(value: Any, known: _Known) -> str:
+    """Return a text that two values share if they differ only in the order of their lists."""
+    if not isinstance(value, dict | list):
+        return repr(value)
+    if id(value) not in known:
+        items = value.items() if isinstance(value, dict) else ((None, item) for item in value)
+        parts = sorted([f"{key!r}:{_in_any_order(item, known)}" for key, item in items])
+        known[id(value)] = type(value).__name__ + hashlib.blake2b(repr(parts).encode(), digest_size=16).hexdigest()
+    return known[id(value)]
 
 
 # --- causes ----------------------------------------------------------------------------------------------------------
