@@ -242,6 +242,7 @@ async def test_a_large_update_is_whole_though_its_pieces_get_lost_or_come_twice(
     monkeypatch.setattr(limits, "REPROPOSE_SECONDS", 0.1)
     (trio.own / "large").write_bytes(os.urandom(4 * limits.PIECE_BYTES))
     await trio.start()
+    await until(lambda: any(life.executes for life in trio.lives.values()), 60)  # a slow disk gets many more repeats
     assert await trio.ask("GET") == []
     await until(lambda: all(life.copy.mirror.reign.last != NOTHING for life in trio.lives.values()))
     for life in trio.lives.values():

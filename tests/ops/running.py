@@ -45,9 +45,9 @@ class Running:
     def ask(self, path: str, method: str = "GET") -> dict[str, Any]:
         return ask(self.directory.living().admin_url + path, method, seconds=5)
 
-    def wait(self, condition: Callable[[Rows], object]) -> Rows:
+    def wait(self, condition: Callable[[Rows], object], seconds_max: float = START_SECONDS_MAX) -> Rows:
         """Poll until `condition` holds of the replicas; fails with the run's log."""
-        deadline = time.monotonic() + START_SECONDS_MAX
+        deadline = time.monotonic() + seconds_max
         while time.monotonic() < deadline and self.process.poll() is None:
             try:
                 rows = self.rows()

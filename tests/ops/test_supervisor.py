@@ -156,7 +156,7 @@ def test_a_doubt_that_the_cross_check_raises_at_a_restart_is_written_down(start:
     """A later deploy is refused by that, even if its own check comes to no result."""
     for is_restart in (False, True):
         run = start("--replicas", "1", "--snapshot", "http", command=(sys.executable, "-c", REFUSES_RESTORE))
-        run.wait(all_in("ready"))
+        run.wait(all_in("ready"), 3 * START_SECONDS_MAX)  # a restart has its cross-check first
         if not is_restart:
             urllib.request.urlopen(run.directory.living().url, b"", START_SECONDS_MAX).close()
         run.process.send_signal(signal.SIGTERM)
