@@ -16,7 +16,7 @@ from outlive.errors import Misbehaviour, StorageBroken
 from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN
 from outlive.replica.broken_off import broken_off
 from outlive.replica.difference import CHANCE, CLOCK, Difference
-from outlive.replica.drill_verdict import INCOMPLETE, INDEX_NOT_STORED, RESTARTED, DrillReport, no_result
+from outlive.replica.drill_verdict import INCOMPLETE, INDEX_NOT_STORED, RESTARTED, DrillReport, no_result, what_happens
 from outlive.replica.samples import ANSWER, NO_ANSWER, Samples
 from outlive.replica.sessions import SessionTable
 from outlive.types import Outcome
@@ -439,3 +439,11 @@ def test_only_a_fault_of_the_disk_fails_a_check_that_was_cut_short() -> None:
     of_disk = OSError(errno.EIO, "Input/output error"), StorageBroken("the log can't be read")
     of_service = ConnectionResetError(errno.ECONNRESET, "reset"), Misbehaviour("no HTTP")
     assert [no_result(error).result for error in (*of_disk, *of_service)] == ["failed", "failed", "unclear", "unclear"]
+
+
+@pytest.mark.parametrize("root", ["", "/seats", "db.json/halls/east"])
+def test_one_field_of_many_items_of_a_map_hides_no_other_loss(root: str) -> None:
+    places = [*(f"{root}/A{seat}/paid" for seat in range(9)), f"{root}/d3/name"]
+    told = what_happens([Difference(where, "", "", "one") for where in places])
+    assert f"{root}/A0/paid and at least 8 like it; " in told
+    assert told.endswith(f"{root}/d3/name")

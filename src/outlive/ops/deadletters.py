@@ -400,5 +400,5 @@ _UNKNOWN = problem(
     504,
     "change_unknown",
     "It was not ordered in time, and may yet be",
-    "that takes a majority of replicas that are up and have room on their disks; then look at GET /deadletters",
+    "this copy may be in a rebuild; else a majority is not up, or has no room on its disks; look at GET /deadletters",
 )

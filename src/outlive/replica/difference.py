@@ -19,6 +19,7 @@ import os
 import re
 import sqlite3
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from decimal import MAX_EMAX, MIN_EMIN, Context, Decimal
@@ -180,13 +181,22 @@ def gravest_differences(one: Snapshot, other: Snapshot, room: Path, ignored: Seq
 
 def summary(places: Sequence[Difference], describe: Callable[[Difference], str]) -> str:
     """Name the first few places that are unlike each other, each with a count of those like it; then count the rest."""
-    kinds: dict[str, list[Difference]] = {}
-    for place in places:
-        kinds.setdefault(place.pattern, []).append(place)
+    patterns = [(place.pattern, _shape(place)) for place in places]
+    alike = Counter(shape for _, shape in {*patterns})
+    kinds: dict[object, list[Difference]] = {}
+    for place, (pattern, shape) in zip(places, patterns, strict=True):
+        # One field in all items of a map would take up all names, and hide a loss that was not meant.
+        kinds.setdefault(shape if alike[shape] > OTHERS_NAMED_MAX else pattern, []).append(place)
     named = [*kinds.values()][: 1 + OTHERS_NAMED_MAX]
     parts = [describe(first) + (f" and at least {len(more)} like it" if more else "") for first, *more in named]
     unnamed = len(places) - sum(map(len, named))
     return "; ".join([*parts, f"and at least {unnamed} more"] if unnamed else parts)
+
+
+def _shape(place: Difference) -> object:
+    """Return what /seats/A1/paid and /seats/B2/paid have in common, and /teams/A1/paid has not."""
+    *above, field = place.where.split("/")
+    return (*above[:-1][:2], len(above), field, place.at, place.only_in)
 
 
 # --- files -----------------------------------------------------------------------------------------------------------
