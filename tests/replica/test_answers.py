@@ -248,8 +248,9 @@ def test_an_answer_made_of_a_short_directory_fits_the_stored_bytes() -> None:
         b"Set-Cookie: a=1%b\r\n" % (b"; expires=x" * 200),
         b"Set-Cookie: a=1; expires=%b\r\n" % (b"x" * 50) * 800,
         b"Date: 1\r\n" * 800,
+        b"a: b\r\n" * 10_000,
     ],
-    ids=["a long expiry", "many expiries", "many cookies", "much noise"],
+    ids=["a long expiry", "many expiries", "many cookies", "much noise", "many fields"],
 )
 def test_a_stored_answer_is_at_most_a_kibibyte_more_than_it_counts_for(head: bytes) -> None:
     digest, given = AnswerDigest(), Outcome(200, head, b"")

@@ -147,7 +147,7 @@ class AnswerDigest:
         return self._head(outcome.head)[1] + self._weight(outcome.body)
 
     def to_store(self, outcome: Outcome) -> Outcome:
-        """Return what is stored of a success: at most 1 KiB, and a byte a field, more than `shared_bytes` counts."""
+        """Return what is stored of a success: about 1 KiB more, at most, than `shared_bytes` counts."""
         if outcome.status >= 400 or len(outcome.head) <= _UNCOUNTED_BYTES_MAX:
             return outcome
         kept = b"".join(line + b"\r\n" for _, line in self._meant(outcome.head, with_expiry=True))
@@ -163,9 +163,10 @@ class AnswerDigest:
             fields = sorted(self._meant(head), key=lambda field: field[0].lower())
             meant = b"\n".join(line for _, line in fields)
             hashed = blake2b(self._shared(meant), digest_size=_FIELDS_BYTES).digest()
-            expiries = sum(name.lower() == "set-cookie" for name, _ in fields) * _EXPIRY_BYTES_MAX
+            cookies = sum(name.lower() == "set-cookie" for name, _ in fields)
+            weight = self._weight(meant) + len(fields) + cookies * _EXPIRY_BYTES_MAX  # stored lines end in CRLF
             # A redirect keeps only the last two bytes.
-            known = self._heads[head] = hashed[:2] + _nonzero(hashed[2:]), self._weight(meant) + expiries
+            known = self._heads[head] = hashed[:2] + _nonzero(hashed[2:]), weight
         return known
 
     def _location(self, head: bytes) -> bytes:
