@@ -447,3 +447,10 @@ def test_one_field_of_many_items_of_a_map_hides_no_other_loss(root: str) -> None
     told = what_happens([Difference(where, "", "", "one") for where in places])
     assert f"{root}/A0/paid and at least 8 like it; " in told
     assert told.endswith(f"{root}/d3/name")
+
+
+def test_many_items_of_a_map_hide_no_other_loss() -> None:
+    places = [*(f"/sessions/s{number}" for number in range(50)), "/users/ann/name"]
+    told = what_happens([Difference(where, "", "", "one") for where in places])
+    assert "/sessions/s0 and at least 49 like it; " in told
+    assert told.endswith("/users/ann/name")

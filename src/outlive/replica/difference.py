@@ -41,6 +41,7 @@ CHANCE, CLOCK, IDS, DAMAGE = "chance", "the clock", "random ids", "a damaged fil
 OTHERS_NAMED_MAX = 4
 """So many further places are named that are unlike the first and each other."""
 
+_FIELDS_MAX = 20
 _Known = dict[int, str]
 """What `_in_any_order` has returned, by the id of a list or object. Without it, each depth would do all below again."""
 
@@ -181,22 +182,37 @@ def gravest_differences(one: Snapshot, other: Snapshot, room: Path, ignored: Seq
 
 def summary(places: Sequence[Difference], describe: Callable[[Difference], str]) -> str:
     """Name the first few places that are unlike each other, each with a count of those like it; then count the rest."""
-    patterns = [(place.pattern, _shape(place)) for place in places]
-    alike = Counter(shape for _, shape in {*patterns})
     kinds: dict[object, list[Difference]] = {}
-    for place, (pattern, shape) in zip(places, patterns, strict=True):
-        # One field in all items of a map would take up all names, and hide a loss that was not meant.
-        kinds.setdefault(shape if alike[shape] > OTHERS_NAMED_MAX else pattern, []).append(place)
+    for place, kind in zip(places, _kinds(places), strict=True):
+        kinds.setdefault(kind, []).append(place)
     named = [*kinds.values()][: 1 + OTHERS_NAMED_MAX]
     parts = [describe(first) + (f" and at least {len(more)} like it" if more else "") for first, *more in named]
     unnamed = len(places) - sum(map(len, named))
     return "; ".join([*parts, f"and at least {unnamed} more"] if unnamed else parts)
 
 
-def _shape(place: Difference) -> object:
-    """Return what /seats/A1/paid and /seats/B2/paid have in common, and /teams/A1/paid has not."""
-    *above, field = place.where.split("/")
-    return (*above[:-1][:2], len(above), field, place.at, place.only_in)
+def _kinds(places: Sequence[Difference]) -> list[object]:
+    """Return for each place what it shares with its like. Else one map would take all names, and hide another loss.
+
+    /items/0/done, /items/1/done     are alike: only a number differs
+    /seats/A1/paid, /seats/B2/paid   are alike if there are more such than can be named
+    /sessions/a, /sessions/b         are alike if there are more such than an object has fields, as a rule
+    """
+    kinds: list[object] = [place.pattern for place in places]
+    for key, most in ((_field_of_items, OTHERS_NAMED_MAX), (_item_of_map, _FIELDS_MAX)):
+        keys = [(key(place.where), place.at, place.only_in) for place in places]
+        unlike = Counter(one for one, _ in {*zip(keys, kinds, strict=True)})
+        kinds = [one if unlike[one] > most else kind for one, kind in zip(keys, kinds, strict=True)]
+    return kinds
+
+
+def _field_of_items(where: str) -> object:
+    *above, field = where.split("/")
+    return (*above[:-1][:2], len(above), field)
+
+
+def _item_of_map(where: str) -> object:
+    return where.rpartition("/")[0]
 
 
 # --- files -----------------------------------------------------------------------------------------------------------
