@@ -109,6 +109,12 @@ async def test_a_service_may_answer_before_it_has_read_a_large_state(status: int
             await asyncio.to_thread(restore, HttpDriver(f"127.0.0.1:{port}", "/", "/"), STATE * 100)
 
 
+async def test_a_restore_may_be_answered_with_a_204_that_announces_chunks(service: TinyService) -> None:
+    service.answer = raw(b"HTTP/1.1 204 No Content\r\nTransfer-Encoding: chunked\r\n\r\n", close=True)
+    await asyncio.to_thread(restore, HttpDriver(service.address, "/", "/"), b"state")
+    assert service.got[-1].body == b"state"
+
+
 async def test_an_answer_in_chunks_is_taken(service: TinyService) -> None:
     service.answer = raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n")
     assert await asyncio.to_thread(captured, HttpDriver(service.address, "/", "/")) == b"abcde"

@@ -126,6 +126,8 @@ class _FinalResponse(http.client.HTTPResponse):
                 super().begin()
             except ValueError as error:  # as of a multipart type with an odd boundary
                 raise http.client.HTTPException(f"its head can't be read: {error}") from error
+            if self.status == http.HTTPStatus.NO_CONTENT:
+                self.chunked = False  # it has no body, whatever it announces
             if not http.HTTPStatus.PROCESSING <= self.status < http.HTTPStatus.OK:
                 return
 
