@@ -275,6 +275,17 @@ async def test_a_request_that_had_failed_excuses_no_difference(checked: Checked,
     assert (await checked.report(end=end)).result == "unlike_log"
 
 
+async def test_a_comparison_that_is_cut_short_by_chance_vouches_for_nothing(
+    checked: Checked, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("outlive.replica.difference._WEIGHED_MAX", 1)
+    empty, starts = checked.shop.empty, itertools.count(1)
+    monkeypatch.setattr(checked.shop, "empty", lambda: (empty(), checked.shop.state.update(at=next(starts))))
+    state = json.dumps(json.loads(WHOLE) | {"at": 0, "orders": []}).encode()
+    report = await checked.report(end=made(checked.store, 4, state, SessionTable().dump()))
+    assert (report.result, "too many places" in report.why) == ("unclear", True)
+
+
 async def test_lost_items_are_named_before_a_changed_count(checked: Checked) -> None:
     state = json.dumps(json.loads(WHOLE) | {"likes": 7, "orders": []}).encode()
     report = await checked.report(end=made(checked.store, 4, state, SessionTable().dump()))

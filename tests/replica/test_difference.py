@@ -587,4 +587,4 @@ def test_a_list_that_has_become_shorter_is_called_a_loss(tmp_path: Path) -> None
     store = SnapshotStore(tmp_path, CLUSTER)
     given, back = made(store, 1, b'{"orders": [1], "tags": []}'), made(store, 2, b'{"orders": [], "tags": [1]}')
     told = what_happens(gravest_differences(given, back, tmp_path, ()))
-    assert told == "loses entries of /orders; adds entries to /tags"
+    assert told == "loses entries of /orders; adds entries to /tags (its others are not compared)"

@@ -454,3 +454,19 @@ def test_many_items_of_a_map_hide_no_other_loss() -> None:
     told = what_happens([Difference(where, "", "", "one") for where in places])
     assert "/sessions/s0 and at least 49 like it; " in told
     assert told.endswith("/users/ann/name")
+
+
+def test_the_same_field_in_two_inner_maps_is_named_twice() -> None:
+    places = [*(f"/data/sessions/s{number}/email" for number in range(9)), "/data/users/ann/email"]
+    assert what_happens([Difference(where, "", "", "one") for where in places]).endswith("/data/users/ann/email")
+
+
+def test_one_field_in_the_maps_of_many_items_is_named_once() -> None:
+    places = [f"/users/u{user}/orders/o{order}/paid" for user in range(9) for order in range(2)]
+    assert what_happens([Difference(where, "", "", "one") for where in places]).endswith("at least 17 like it")
+
+
+def test_a_comparison_that_was_cut_short_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("outlive.replica.difference._WEIGHED_MAX", 2)
+    places = [Difference(f"/items/{number}/new", "", "") for number in range(2)]
+    assert [what_happens(places[:count]).endswith("the rest was not compared") for count in (1, 2)] == [False, True]

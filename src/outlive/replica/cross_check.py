@@ -30,7 +30,7 @@ from outlive.ordering import Delivered
 from outlive.replica.answers import is_lasting_refusal
 from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.broken_off import service_status
-from outlive.replica.difference import CLOCK, Difference, summary
+from outlive.replica.difference import CLOCK, Difference, is_cut_short, summary
 from outlive.replica.drill_verdict import (
     DrillReport,
     failed_commands,
@@ -183,7 +183,12 @@ class _Check(NamedTuple):
     async def unlike_log(self) -> str:
         """Say where `end` differs from what the log leads to, if it does. Raises Misbehaviour if no replay can tell.
 
-        A place does not count if it differs between two replays, and none does if a restore puts all right.
+        the first row that holds                                            the result
+        the replay comes to `end`                                           ""
+        it also gave other answers than the copies                          Misbehaviour
+        all places differ between two replays too, or a restore mends all   "", unless some were not looked at
+        the others may all go by the clock                                  Misbehaviour
+        anything else                                                       those others
         """
         stand_in, start, end, log, living = self
         replay_without = functools.partial(stand_in.carry_on, start, log, end)
@@ -195,8 +200,11 @@ class _Check(NamedTuple):
             raise Misbehaviour(f"it differs in {places[0]}, but the replay also gave other answers than the copies")
         by_chance = {*map(str, await self._varying_places(replay))}
         lasting = stand_in.all_between(replay.state, (await stand_in.carry_on(end)).state)
+        is_partial = is_cut_short(places)
         places = [place for place in places if str(place) not in by_chance]
         if not places or {*map(str, lasting)} <= by_chance:
+            if is_partial:
+                raise Misbehaviour("too many places differ between two replays to look at the rest")
             return ""
         if certain := [place for place in places if place.only_in or place.is_in_bytes or place.cause != CLOCK]:
             return summary(certain, lambda place: f"{place}{_IN_THE_SNAPSHOT[place.only_in]}")

@@ -41,7 +41,12 @@ CHANCE, CLOCK, IDS, DAMAGE = "chance", "the clock", "random ids", "a damaged fil
 OTHERS_NAMED_MAX = 4
 """So many further places are named that are unlike the first and each other."""
 
-_FIELDS_MAX = 20
+_LIKENESSES: list[tuple[Callable[[list[str]], object], int]] = [
+    (lambda path: (*path[:-2], None, path[-1]), OTHERS_NAMED_MAX),
+    (lambda path: (*path[:-2][:2], len(path), path[-1]), OTHERS_NAMED_MAX),
+    (lambda path: (*path[:-1], None), 20),
+]
+"""For the last three rows in `_kinds`: what paths share, and how many of them are still named one by one."""
 _Known = dict[int, str]
 """What `_in_any_order` has returned, by the id of a list or object. Without it, each depth would do all below again."""
 
@@ -175,9 +180,15 @@ def gravest_differences(one: Snapshot, other: Snapshot, room: Path, ignored: Seq
     """Return the places that `other` has lost, then those that it has changed, then those that it has added.
 
     A migration that adds a field to every item would otherwise hide the one counter that it has reset.
+    It stops after very many: see `is_cut_short`.
     """
     found = itertools.islice(differences(one, other, room, ignored), _WEIGHED_MAX)
     return sorted(found, key=lambda place: _GRAVEST_FIRST.index(place.only_in))
+
+
+def is_cut_short(places: Sequence[Difference]) -> bool:
+    """Say whether `gravest_differences` has stopped there, so that the rest of the state may hide any loss."""
+    return len(places) >= _WEIGHED_MAX
 
 
 def summary(places: Sequence[Difference], describe: Callable[[Difference], str]) -> str:
@@ -188,7 +199,8 @@ def summary(places: Sequence[Difference], describe: Callable[[Difference], str])
     named = [*kinds.values()][: 1 + OTHERS_NAMED_MAX]
     parts = [describe(first) + (f" and at least {len(more)} like it" if more else "") for first, *more in named]
     unnamed = len(places) - sum(map(len, named))
-    return "; ".join([*parts, f"and at least {unnamed} more"] if unnamed else parts)
+    parts += [f"and at least {unnamed} more"] if unnamed else []
+    return "; ".join([*parts, "the rest was not compared"] if is_cut_short(places) else parts)
 
 
 def _kinds(places: Sequence[Difference]) -> list[object]:
@@ -196,23 +208,16 @@ def _kinds(places: Sequence[Difference]) -> list[object]:
 
     /items/0/done, /items/1/done     are alike: only a number differs
     /seats/A1/paid, /seats/B2/paid   are alike if there are more such than can be named
+    /users/a/tags/x/n, /users/b/...  the same, if they are still too many after that
     /sessions/a, /sessions/b         are alike if there are more such than an object has fields, as a rule
     """
     kinds: list[object] = [place.pattern for place in places]
-    for key, most in ((_field_of_items, OTHERS_NAMED_MAX), (_item_of_map, _FIELDS_MAX)):
-        keys = [(key(place.where), place.at, place.only_in) for place in places]
+    paths = [place.where.split("/") for place in places]
+    for key, most in _LIKENESSES:
+        keys = [(key(path), place.at, place.only_in) for path, place in zip(paths, places, strict=True)]
         unlike = Counter(one for one, _ in {*zip(keys, kinds, strict=True)})
         kinds = [one if unlike[one] > most else kind for one, kind in zip(keys, kinds, strict=True)]
     return kinds
-
-
-def _field_of_items(where: str) -> object:
-    *above, field = where.split("/")
-    return (*above[:-1][:2], len(above), field)
-
-
-def _item_of_map(where: str) -> object:
-    return where.rpartition("/")[0]
 
 
 # --- files -----------------------------------------------------------------------------------------------------------

@@ -272,5 +272,6 @@ def _what_happens_to(place: Difference) -> str:
     if place.is_one_sided:
         return f"loses {place.where}" if place.only_in == "one" else f"adds {place.where}"
     if place.only_in:  # a list or a table has another length
-        return f"loses entries of {place.where}" if place.only_in == "one" else f"adds entries to {place.where}"
+        unseen = "" if place.at else " (its others are not compared)"  # or a list that grew would look harmless
+        return f"loses entries of {place.where}" if place.only_in == "one" else f"adds entries to {place.where}{unseen}"
     return f"changes {place}"

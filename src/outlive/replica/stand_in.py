@@ -186,7 +186,7 @@ class StandIn:
         return first_difference(one, other, self.room(), self._ignored)
 
     def all_between(self, one: Snapshot, other: Snapshot) -> list[Difference]:
-        """Return all such places, first those that `other` lacks."""
+        """Return such places, first those that `other` lacks; all, unless the list `is_cut_short`."""
         return gravest_differences(one, other, self.room(), self._ignored)
 
     def misanswered(
