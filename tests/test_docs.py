@@ -92,7 +92,7 @@ def test_named_members_of_classes_exist() -> None:
     for text in texts:
         for name, body in re.findall(r"^class (\w+)(.*?)(?=^\w|\Z)", text, re.MULTILINE | re.DOTALL):
             bodies[name] += body
-    for text in (*texts, (ROOT / "ARCHITECTURE.md").read_text()):
+    for text in (*texts, *((ROOT / name).read_text() for name in ("ARCHITECTURE.md", "docs/failed-calls.md"))):
         named = [(name, member) for name, member in re.findall(r"`(\w+)\.(\w+)`", text) if name in bodies]
         defined = r"(def |self\.|\n    ){}\b"
         assert [(name, member) for name, member in named if not re.search(defined.format(member), bodies[name])] == []
