@@ -137,8 +137,9 @@ class Applier:
         self.executions = 0
         """Calls made to the service since this process began; replays count."""
         self.holds = 0
-        """No command is taken while this is above 0. It is raised by `reads` for a read that must not see a write under
-        way, by `checkpoints` for the last one before a stop, and by `stand_in` where a stand-in has to stop."""
+        """How many reads are at the service that must not see a write under way. Only `reads` changes it."""
+        self.is_frozen = False
+        """The state is final: for the last checkpoint before a stop, or at the end of a stand-in's log."""
         self.until: Index = FOR_EVER
         """No command after this one is taken: the service has to show that it outlives those before."""
         self.alone_until: Index = 0
@@ -272,7 +273,8 @@ class Applier:
 
         it waits for       since                                  until
         `ahead.known`      the command is delivered               the notes in the log are read that far
-        `holds`            a read, a stop or a stand-in needs it  the read is answered, or the stop tries again
+        `holds`            a read needs it                        the read is answered
+        `is_frozen`        a stop or a stand-in needs it          the stop tries again, or for good
         `until`            the inquest has the service rest       the inquest goes on
         `_quiet`           a checkpoint is due                    `resume`
         `_troubled`        a call has failed                      `settle`, or a rebuild
@@ -286,7 +288,7 @@ class Applier:
             if turn.index > min(self.majority.ahead.known, self.until):
                 return  # the notes in the log are not read that far, or an inquest has it rest
             verdict = self._verdict_on(turn)
-            if self.holds or (self._sent and not self._may_follow(turn, verdict)):
+            if self.holds or self.is_frozen or (self._sent and not self._may_follow(turn, verdict)):
                 return
             if verdict.is_compared and turn.command and not self.majority.suspects.let_in(turn.index):
                 return  # asked last, since a suspect is on trial once it is let in

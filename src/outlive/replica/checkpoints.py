@@ -182,7 +182,7 @@ class Checkpoints:
         given_up = self._reads_given_up
         while not await self._try_last(at_end) and given_up < self._reads_given_up:
             given_up = self._reads_given_up
-            self._applier.holds -= 1  # the hold of that try: the rebuild has to replay
+            self._applier.is_frozen = False  # the rebuild has to replay
             self._applier.advance()
 
     @property
@@ -190,12 +190,12 @@ class Checkpoints:
         return self.samples.given_up if self.samples else 0
 
     async def _try_last(self, at_end: Callable[[], bool]) -> bool:
-        """Hold the applier, and say whether there is a snapshot where it stands."""
+        """Freeze the applier, and say whether there is a snapshot where it stands."""
         applied: Index | None = None
         while not at_end() or applied != self._applier.applied or self.under_way:
             applied = self._applier.applied
             await asyncio.sleep(limits.LAST_CHECKPOINT_QUIET_SECONDS)
-        self._applier.holds += 1  # for good, unless it tries again: what is ordered from now on is for the next start
+        self._applier.is_frozen = True  # what is ordered from now on is for the next start
         if self._halted:
             log.warning("no last snapshot is taken, since writes are refused", hint="a deploy needs one: drop first")
             return False

@@ -246,7 +246,7 @@ class Reads:
             due = applier.running and read.point <= applier.point and read.at_least <= applier.applied
             due = due and not suspects.is_due_for_trial(applier.applied + 1)
         # A write that waits for readers to finish must not be starved by more of them.
-        writing = applier.current_index or (applier.holds and applier.backlog)
+        writing = applier.current_index or ((applier.holds or applier.is_frozen) and applier.backlog)
         if not due or (self._exclusive and writing and read.mode is not ReadMode.PASS):
             self._parked.append(read)
         elif read.mode is ReadMode.PASS:

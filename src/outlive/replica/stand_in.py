@@ -288,7 +288,7 @@ class StandIn:
         try:
             for stop in restarts:
                 await self._arrival(stop, applier, recovery, restorer, running)
-                applier.holds = int(stop == end)  # from a snapshot of the end it would go on past that
+                applier.is_frozen = stop == end  # from a snapshot of the end it would go on past that
                 await self._restart(store, applier, recovery.starter, last)
             await self._arrival(end, applier, recovery, restorer, running)
             outcomes = errors | applier.sessions.outcomes()  # now, for a read may end the service
@@ -350,7 +350,7 @@ def _stop_at(applier: Applier, stops: Sequence[Index], *, is_there: bool) -> Non
     """
     applier.due = lambda before, after: any(before.commands < stop <= after.commands for stop in stops)
     applier.on_quiet = lambda stretch: None
-    applier.holds = int(is_there)  # no checkpoint is due where it starts
+    applier.is_frozen = is_there  # no checkpoint is due where it starts
 
 
 def commands_of(log: Sequence[Delivered]) -> Iterator[tuple[Index, Command]]:
