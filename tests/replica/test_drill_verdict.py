@@ -470,3 +470,8 @@ def test_a_comparison_that_was_cut_short_says_so(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr("outlive.replica.difference._WEIGHED_MAX", 2)
     places = [Difference(f"/items/{number}/new", "", "") for number in range(2)]
     assert [what_happens(places[:count]).endswith("the rest was not compared") for count in (1, 2)] == [False, True]
+
+
+def test_a_change_is_not_counted_as_like_a_loss() -> None:
+    places = [Difference(f"/items/{number}/tags", "", "", "" if number else "one") for number in range(3)]
+    assert what_happens(places) == "loses entries of /items/0/tags; changes /items/1/tags and at least 1 like it"

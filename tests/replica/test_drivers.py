@@ -16,7 +16,7 @@ from tests.replica.parts import Answer, Request, TinyService, free_address, hang
 from outlive import limits
 from outlive.errors import Misbehaviour
 from outlive.replica import drivers
-from outlive.replica.drivers import CommandDriver, HttpDriver, StateDriver
+from outlive.replica.drivers import CommandDriver, HttpDriver, StateDriver, Unavailable
 from outlive.replica.processes import processes_of
 
 STATE = random.Random(1).randbytes(300_000)
@@ -113,6 +113,16 @@ async def test_a_restore_may_be_answered_with_a_204_that_announces_chunks(servic
     service.answer = raw(b"HTTP/1.1 204 No Content\r\nTransfer-Encoding: chunked\r\n\r\n", close=True)
     await asyncio.to_thread(restore, HttpDriver(service.address, "/", "/"), b"state")
     assert service.got[-1].body == b"state"
+
+
+async def test_a_503_to_a_restore_may_pass_though_it_breaks_off(service: TinyService) -> None:
+    async def loading(request: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(http(b"loading", 503)[:-2] if request.line.startswith("PUT") else http(b"{}", 200))
+        writer.close()
+
+    service.answer = loading
+    with pytest.raises(Unavailable):
+        await asyncio.to_thread(restore, HttpDriver(service.address, "/", "/"), b"state")
 
 
 async def test_an_answer_in_chunks_is_taken(service: TinyService) -> None:

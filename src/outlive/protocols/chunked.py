@@ -1,7 +1,7 @@
 """The chunked transfer coding (RFC 9112 §7.1), read strictly: sizes in plain hexadecimal, CRLF, no whitespace.
 
 Extensions are checked and dropped, and so are trailers, which nobody may rely on (RFC 9110 §6.5.1); a trailer that
-speaks of framing is refused. All bytes that are not content are bounded over the whole body, not per chunk, so that a
+speaks of framing is refused. Extensions and trailers are bounded over the whole body, not per chunk, so that a
 crumb of content can't be wrapped in a flood.
 """
 

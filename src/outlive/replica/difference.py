@@ -211,7 +211,7 @@ def _kinds(places: Sequence[Difference]) -> list[object]:
     /users/a/tags/x/n, /users/b/...  the same, if they are still too many after that
     /sessions/a, /sessions/b         are alike if there are more such than an object has fields, as a rule
     """
-    kinds: list[object] = [place.pattern for place in places]
+    kinds: list[object] = [(place.pattern, place.only_in) for place in places]
     paths = [place.where.split("/") for place in places]
     for key, most in _LIKENESSES:
         keys = [(key(path), place.at, place.only_in) for path, place in zip(paths, places, strict=True)]
@@ -517,6 +517,8 @@ def _of_lists(
     [1, 2]         [1, 3]         the item at 1
     [[1, 2], 3]    [3, [2, 1]]    the order of the list, and that of its item 0
     [{a: 1}, {a: 2}], swapped     nothing, if `a` is ignored
+
+    Items that have both moved and changed, if only in an ignored field, are compared where they stand.
     """
     if len(one) != len(other):
         yield Difference(where or WHOLE, "", CHANCE, "one" if len(one) > len(other) else "other")

@@ -207,9 +207,11 @@ class HttpDriver:
                 raise self._refusal(response.status, asked) from None
             response = connection.getresponse()
             deadline.check()
-            _discard_body(response, deadline)
             if response.status // 100 != 2:
+                with contextlib.suppress(ConnectionError, http.client.IncompleteRead):  # the status says enough
+                    _discard_body(response, deadline)
                 raise self._refusal(response.status, asked)
+            _discard_body(response, deadline)
 
     def _refusal(self, status: int, asked: int) -> Misbehaviour:
         """If it was still loading when it was `asked` for its type, the guess may have been wrong."""
