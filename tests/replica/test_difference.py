@@ -103,6 +103,8 @@ def test_large_whole_numbers_are_compared_exactly_however_they_are_written(pair:
         ({"list": [1, 2]}, {"list": {}}, ["/list"]),
         ({"list": [{"a": 1, "b": 2}, 3, 4]}, {"list": [4, {"b": 2, "a": 1}, 3]}, ["/list"]),
         ({"rooms": [[1, 2], [3]]}, {"rooms": [[3], [2, 1]]}, ["/rooms", "/rooms/0"]),
+        ({"follows": [[1, 2], [2, 1]]}, {"follows": [[2, 1], [1, 2]]}, ["/follows"]),
+        ({"follows": [[1, 2], [2, 1], 3]}, {"follows": [3, [2, 1], [1, 2]]}, ["/follows"]),
         ([{"tags": [1, 2]}], [{"tags": [2, 1]}], ["/0/tags"]),
         ([True], [1], ["/0"]),
         ([float("inf")], ["Infinity"], ["/0"]),

@@ -42,13 +42,13 @@ OTHERS_NAMED_MAX = 4
 """So many further places are named that are unlike the first and each other."""
 
 _LIKENESSES: list[tuple[Callable[[list[str]], object], int]] = [
-    (lambda path: (*path[:-2], None, path[-1]), OTHERS_NAMED_MAX),
-    (lambda path: (*path[:-2][:2], len(path), path[-1]), OTHERS_NAMED_MAX),
-    (lambda path: (*path[:-1], None), 20),
+    (lambda path: (*path[:-2], None, path[-1]), OTHERS_NAMED_MAX),  # /seats/*/paid
+    (lambda path: (*path[:-2][:2], len(path), path[-1]), OTHERS_NAMED_MAX),  # /users/*/*/*/n
+    (lambda path: (*path[:-1], None), 20),  # /sessions/*
 ]
 """For the last three rows in `_kinds`: what paths share, and how many of them are still named one by one."""
-_Known = dict[int, str]
-"""What `_in_any_order` has returned, by the id of a list or object. Without it, each depth would do all below again."""
+_Known = dict[int, tuple[str, str]]
+"""What `_fingerprints` has returned, by the id of a list or object. Without it, each depth would do all below again."""
 
 _SQLITE = b"SQLite format 3\0"
 _JOURNAL_MAGIC = bytes.fromhex("d9d505f920a163d7")
@@ -525,8 +525,8 @@ def _of_lists(
         return
     pairs = [(number, number) for number in range(len(one))]
     if sum(map(operator.ne, one, other, strict=True)) > 1:  # one item can't move alone
-        ours, theirs = ([_in_any_order(item, known) for item in items] for items in (one, other))
-        if ours != theirs and sorted(ours) == sorted(theirs):
+        ours, theirs = ([_fingerprints(item, known) for item in items] for items in (one, other))
+        if any(_is_reordered([both[way] for both in ours], [both[way] for both in theirs]) for way in (0, 1)):
             if ignored and _is_equal_in_place(where, one, other, ignored, known):
                 return
             yield Difference(where or WHOLE, ORDER, CHANCE)
@@ -544,18 +544,24 @@ def _is_equal_in_place(where: str, one: list[Any], other: list[Any], ignored: Se
     return all(_is_ignored(place, ignored) for place in found)
 
 
-def _ranking(keys: list[str]) -> list[int]:
+def _is_reordered(ours: list[str], theirs: list[str]) -> bool:
+    return ours != theirs and sorted(ours) == sorted(theirs)
+
+
+def _ranking(keys: list[tuple[str, str]]) -> list[int]:
     return sorted(range(len(keys)), key=keys.__getitem__)
 
 
-def _in_any_order(value: Any, known: _Known) -> str:
-    """Return a text that two values share if they differ only in the order of their lists."""
+def _fingerprints(value: Any, known: _Known) -> tuple[str, str]:
+    """Return two texts. Values share the first if only the order of their lists differs, and both if they are equal."""
     if not isinstance(value, dict | list):
-        return repr(value)
+        return repr(value), repr(value)
     if id(value) not in known:
-        items = value.items() if isinstance(value, dict) else ((None, item) for item in value)
-        parts = sorted([f"{key!r}:{_in_any_order(item, known)}" for key, item in items])
-        known[id(value)] = type(value).__name__ + hashlib.blake2b(repr(parts).encode(), digest_size=16).hexdigest()
+        items = sorted(value.items()) if isinstance(value, dict) else [(None, item) for item in value]
+        parts = [(key, *_fingerprints(item, known)) for key, item in items]
+        ways = sorted(repr(part[:2]) for part in parts), parts
+        loose, exact = (hashlib.blake2b(repr((type(value), way)).encode(), digest_size=16).hexdigest() for way in ways)
+        known[id(value)] = f"#{loose}", f"#{exact}"
     return known[id(value)]
 
 
