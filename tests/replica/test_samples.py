@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import resource
 import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -74,6 +75,23 @@ def test_no_read_is_blamed_if_the_service_was_gone_before_the_first() -> None:
     samples = Samples(free_address())
     samples.pin(get("/tags").head)
     assert (samples.take(1), samples.given_up) == ((), 0)
+
+
+def test_no_read_is_blamed_if_this_process_has_no_descriptor_left() -> None:
+    samples, limit = Samples(free_address()), resource.getrlimit(resource.RLIMIT_NOFILE)
+    samples.pin(get("/tags").head)
+    samples.take(1)  # loads what a first connection needs
+
+    def take_without_descriptors() -> None:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (0, limit[1]))
+        try:
+            samples.take(1)
+        finally:
+            resource.setrlimit(resource.RLIMIT_NOFILE, limit)
+
+    with pytest.raises(OSError, match="Too many open files"):
+        take_without_descriptors()
+    assert not samples.given_up
 
 
 async def test_the_read_before_a_refused_connection_is_blamed() -> None:

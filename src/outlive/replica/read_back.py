@@ -71,7 +71,10 @@ class ReadBack(NamedTuple):
         lacking = known is not None and known.version == snapshot.manifest.version
         if report.difference is not None and snapshot.manifest.version == self.version:
             return Doubt(report.why, certain=True, lacking=lacking)
-        read = await self.samples.wrong_read(snapshot, is_dying)
+        try:
+            read = await self.samples.wrong_read(snapshot, is_dying)
+        except OSError as error:
+            return Doubt(f"its sample reads can't be sent: {error}", certain=False, lacking=lacking, unread=True)
         if report.result != "passed":  # a field that was added looks harmless, and may stand for what is lost
             why = f"a start from a snapshot changes {read}; {report.why}" if read else report.why
             return Doubt(why, certain=False, lacking=lacking)

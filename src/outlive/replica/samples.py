@@ -19,6 +19,7 @@ The first three are sampled. Only snapshots outlast the sidecar, and `misread`, 
 
 import asyncio
 import contextlib
+import errno
 import math
 import re
 import socket
@@ -225,7 +226,9 @@ class Samples:
                 answer = _receive(connection, began_at + seconds)
         except ConnectionRefusedError:
             return _NOT_SENT
-        except OSError, BadResponse:
+        except (OSError, BadResponse) as error:
+            if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE):
+                raise  # our own lack of descriptors says nothing about the read
             if time.monotonic() - began_at >= min(seconds, SERVER_TIMEOUT_SECONDS_MIN):
                 self.gave_up_at = time.monotonic()
                 log.warning("a sample read got no answer in time", request=request_line(request))
