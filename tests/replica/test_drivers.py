@@ -115,9 +115,10 @@ async def test_a_restore_may_be_answered_with_a_204_that_announces_chunks(servic
     assert service.got[-1].body == b"state"
 
 
-async def test_a_503_to_a_restore_may_pass_though_it_breaks_off(service: TinyService) -> None:
+@pytest.mark.parametrize("method", ["GET", "PUT"])
+async def test_a_503_to_a_restore_may_pass_though_it_breaks_off(service: TinyService, method: str) -> None:
     async def loading(request: Request, writer: asyncio.StreamWriter) -> None:
-        writer.write(http(b"loading", 503)[:-2] if request.line.startswith("PUT") else http(b"{}", 200))
+        writer.write(http(b"loading", 503)[:-2] if request.line.startswith(method) else http(b"", 415))
         writer.close()
 
     service.answer = loading
@@ -141,6 +142,7 @@ async def test_an_answer_in_chunks_is_taken(service: TinyService) -> None:
         (raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n002\r\nst\r\n00", close=True), "IncompleteRead"),
         (raw(b"HTTP/1.1 200 OK\r\nContent-Length: 0", close=True), "IncompleteRead"),
         (raw(http(b"Zoe\n").replace(b"Zoe", "Zoë".encode())), "longer than its Content-Length - count bytes"),
+        (raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nst,10\n\r\n"), "longer than its size"),
         (raw(b"HTTP/1.1 200 OK\r\n\r\nstate", close=True), "neither Content-Length nor chunks"),
         (raw(b"nonsense\r\n\r\n", close=True), "fails"),
         (raw(http(b"", 200, b"Content-Type: multipart/mixed; boundary*=idna''x\r\n")), "head can't be read"),

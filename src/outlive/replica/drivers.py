@@ -16,6 +16,7 @@ import http.client
 import io
 import itertools
 import os
+import re
 import select
 import signal
 import socket
@@ -34,12 +35,14 @@ from outlive.replica.processes import MARK, Processes
 NO_ROUTE_HINT = "add a GET that gives out all state, and a PUT that takes it back: see docs/new-version.md"
 SLOW_RESTORE_HINT = "if the restore needs more time, raise start_seconds above that"
 LOADING_HINT = "if the service is still loading then, give it a --ready path"
+COUNT_HINT = "count bytes, not characters"
 RESTORE_SECONDS = 60.0
 """The least time that a restore gets. Unlike the limits of a capture, it is the same for a stand-in. Otherwise the log
 would be cut at a snapshot that no living copy can restore."""
 TYPE_SECONDS = 10.0
 """How long a restore waits for the empty service to name its media type. That is the same for a stand-in, too."""
 PIECE_BYTES = 64 * 1024
+_CHUNK_SIZE = re.compile(rb"([0-9a-fA-F]{1,16})[ \t]*(?:;.*)?\r?\n")
 
 
 class Unavailable(Misbehaviour):
@@ -105,7 +108,7 @@ class Deadline:
 
 
 class _WholeLines(io.BufferedReader):
-    """Python's client takes a line that is cut off for a whole one: half of the size 0005 would end the state."""
+    """Python's client takes a line that is cut off for a whole one: half of the length 05 would be an empty state."""
 
     def readline(self, size: int | None = -1, /) -> bytes:
         line = super().readline(size)
@@ -175,21 +178,32 @@ class HttpDriver:
                 raise Misbehaviour(f"GET {self._get} is answered with {response.status}")
             if not response.chunked and response.length is None:
                 raise Misbehaviour(f"the answer to GET {self._get} has neither Content-Length nor chunks")
-            left = limits.SNAPSHOT_BYTES_MAX + 1 if response.length is None else response.length
-            while left and (piece := self._next_piece(response, left)):
-                deadline.check()
+            pieces = self._chunks(response.fp) if response.chunked else self._plain(response, deadline)
+            for piece in deadline.watch(pieces):
                 sink.write(piece)
-                left -= len(piece)
-            if left and not response.chunked:
+
+    def _plain(self, response: http.client.HTTPResponse, deadline: Deadline) -> Iterator[bytes]:
+        """Bytes beyond the announced end are seen only if they come with some before it, as they nearly always do."""
+        while left := response.length:
+            if len(response.peek()) > left:
+                what = f"the answer to GET {self._get} is longer than its Content-Length"
+                raise Misbehaviour(what, COUNT_HINT)
+            if not (piece := response.read1(min(left, PIECE_BYTES))):
                 deadline.check()
                 raise Misbehaviour(f"the answer to GET {self._get} broke off, {left} bytes before its end")
+            yield piece
 
-    def _next_piece(self, response: http.client.HTTPResponse, left: int) -> bytes:
-        """Bytes beyond the announced end are seen only if they come with some before it, as they nearly always do."""
-        if not response.chunked and len(response.peek()) > left:
-            what = f"the answer to GET {self._get} is longer than its Content-Length"
-            raise Misbehaviour(what, "count bytes, not characters")
-        return response.read1(min(left, PIECE_BYTES))
+    def _chunks(self, body: io.BufferedReader) -> Iterator[bytes]:
+        """Python's client does not look at the end of a chunk, so what follows a wrong size may pass for the last."""
+        while size := _CHUNK_SIZE.fullmatch(body.readline(limits.RESPONSE_HEAD_BYTES_MAX)):
+            if not (left := int(size[1], 16)):
+                return
+            while left and (piece := body.read1(min(left, PIECE_BYTES))):
+                left -= len(piece)
+                yield piece
+            if len(end := body.read(2)) == 2 and end != b"\r\n":
+                raise Misbehaviour(f"a chunk of the answer to GET {self._get} is longer than its size", COUNT_HINT)
+        raise http.client.IncompleteRead(b"")
 
     def restore(self, size: int, pieces: Iterator[bytes]) -> None:
         """Send the state to the service. That may be silent for all of the time, as while it parses a large one."""
@@ -225,7 +239,8 @@ class HttpDriver:
             with self._exchange("GET", self._get, TYPE_SECONDS, deadline) as connection:
                 connection.request("GET", self._get)
                 response = connection.getresponse()
-                _discard_body(response, deadline)  # little: the service is empty
+                with contextlib.suppress(ConnectionError, http.client.IncompleteRead):  # the head says enough
+                    _discard_body(response, deadline)  # little: the service is empty
         except Misbehaviour:  # an empty service may fail at that; if it is broken, the PUT will tell
             return 0, ""
         return response.status, response.getheader("Content-Type", "") if response.status == 200 else ""
