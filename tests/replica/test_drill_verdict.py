@@ -233,6 +233,34 @@ async def test_an_answer_may_rest_on_a_failure_that_left_no_trace_in_the_state(
     assert (await drilled.report(ALL)).result == ("failed" if tenth.head and seen != b"with 10" else "passed")
 
 
+@pytest.mark.parametrize(
+    ("answers", "result"),
+    [
+        ([http(b"whole", 200)], "passed"),
+        ([b"HTTP/1.1 200 OK\r\nContent-Length: x\r\n\r\n"], "passed"),
+        ([http(b"whole", 200), http(b"", 429)], "passed"),
+        ([http(b"", 404)], "failed"),
+        ([http(b"", 500)], "failed"),
+    ],
+)
+async def test_a_success_that_broke_off_has_to_keep_its_status(
+    drilled: Drilled, answers: list[bytes], result: str
+) -> None:
+    """A rebuilt copy has to, so it could not go on from this snapshot. The last of the answers comes first."""
+    answers = [*answers]
+
+    async def answer_10(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"10":
+            writer.write(answers.pop() if len(answers) > 1 else answers[0])
+        else:
+            await drilled.service.serve(request, writer)
+
+    sessions = SessionTable()
+    sessions.store(10, command(10), broken_off(200))
+    drilled.service.answer, drilled.sessions = answer_10, list(sessions.dump())
+    assert (await drilled.report([number for number in ALL if number != 10])).result == result
+
+
 @pytest.mark.parametrize("status", [500, 502])
 @pytest.mark.parametrize(("times", "result"), [(1, "passed"), (9, "failed")])
 async def test_a_write_that_keeps_failing_counts_though_the_states_are_equal(

@@ -20,6 +20,7 @@ from outlive.replica.drivers import CommandDriver, HttpDriver, StateDriver, Unav
 from outlive.replica.processes import processes_of
 
 STATE = random.Random(1).randbytes(300_000)
+CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
 class Taken:
@@ -126,8 +127,23 @@ async def test_a_503_to_a_restore_may_pass_though_it_breaks_off(service: TinySer
         await asyncio.to_thread(restore, HttpDriver(service.address, "/", "/"), b"state")
 
 
-async def test_an_answer_in_chunks_is_taken(service: TinyService) -> None:
-    service.answer = raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n2\r\nde\r\n0\r\n\r\n")
+async def test_the_answer_to_a_restore_needs_no_length(service: TinyService) -> None:
+    """`http.server` gives none by itself, and keeps the connection until its client ends it."""
+    service.answer = raw(b"HTTP/1.1 200 OK\r\n\r\n")
+    async with asyncio.timeout(drivers.TYPE_SECONDS):
+        await asyncio.to_thread(restore, HttpDriver(service.address, "/", "/"), b"state")
+    assert service.got[-1].body == b"state"
+
+
+async def test_a_503_to_a_restore_may_pass_though_its_body_never_comes(service: TinyService, hasty: None) -> None:
+    service.answer = raw(http(b"loading", 503)[:-2])
+    with pytest.raises(Unavailable):
+        await asyncio.to_thread(restore, HttpDriver(service.address, "/", "/"), b"state")
+
+
+@pytest.mark.parametrize("trailer", [b"", b"X-Sum: 1\r\n"])
+async def test_an_answer_in_chunks_is_taken(service: TinyService, trailer: bytes) -> None:
+    service.answer = raw(CHUNKED + b"3\r\nabc\r\n2\r\nde\r\n0\r\n%b\r\n" % trailer)
     assert await asyncio.to_thread(captured, HttpDriver(service.address, "/", "/")) == b"abcde"
 
 
@@ -138,11 +154,13 @@ async def test_an_answer_in_chunks_is_taken(service: TinyService) -> None:
         (raw(http(b"", 204)), "answered with 204"),
         (raw(http(b"", 404)), "answered with 404 - add a GET"),
         (raw(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nstate", close=True), "broke off, 4 bytes before its end"),
-        (raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n9\r\nstate", close=True), "IncompleteRead"),
-        (raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n002\r\nst\r\n00", close=True), "IncompleteRead"),
+        (raw(CHUNKED + b"9\r\nstate", close=True), "IncompleteRead"),
+        (raw(CHUNKED + b"002\r\nst\r\n00", close=True), "IncompleteRead"),
         (raw(b"HTTP/1.1 200 OK\r\nContent-Length: 0", close=True), "IncompleteRead"),
         (raw(http(b"Zoe\n").replace(b"Zoe", "Zoë".encode())), "longer than its Content-Length - count bytes"),
-        (raw(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nst,10\n\r\n"), "longer than its size"),
+        (raw(CHUNKED + b"2\r\nst,10\n\r\n"), "longer than its size"),
+        (raw(CHUNKED + b"2\r\nst\r\n0;row\r\n\r\n0\r\n\r\n"), "longer than its size"),
+        (raw(CHUNKED + b"2\r\nst\r\n0\r\n", close=True), "IncompleteRead"),
         (raw(b"HTTP/1.1 200 OK\r\n\r\nstate", close=True), "neither Content-Length nor chunks"),
         (raw(b"nonsense\r\n\r\n", close=True), "fails"),
         (raw(http(b"", 200, b"Content-Type: multipart/mixed; boundary*=idna''x\r\n")), "head can't be read"),

@@ -368,7 +368,7 @@ def kinds_of_writes(log: Sequence[Delivered], end: Index, living: Mapping[Index,
             if command.is_note or index > end:
                 continue
             name = command.method + _AN_ID.sub(b"/*", _path(command))
-            if index not in living or living[index].status < 400:
+            if index not in living or service_status(living[index]) < 400:
                 previous = next(reversed(kinds), name)
                 kind = kinds.pop(name, Kind(command, batch, batch))
                 if previous != name and kinds[previous].last_batch < batch:

@@ -207,11 +207,13 @@ async def like_living(
     so its own `Majority` does not know what the living copies have answered.
     Raises Misbehaviour if there is no end of that.
     """
-    left_out = failed_here = frozenset[Index]()
+    left_out = failed_before = frozenset[Index]()
     for _ in range(REPLAYS_MAX):
         replay = await replay_without(left_out)
-        failed_before, failed_here = failed_here, _worse(replay.outcomes, living)
-        if not failed_here <= failed_before:
+        failed_here = _worse(replay.outcomes, living)
+        has_new_failure = not failed_here <= failed_before
+        failed_before = failed_here
+        if has_new_failure:
             continue
         statuses = [(at, _status(living, at), _status(replay.outcomes, at)) for at in living if at not in left_out]
         made_good = {at for at, there, here in statuses if makes_good(there, here)}
@@ -250,7 +252,7 @@ def failed_commands(outcomes: Mapping[Index, Outcome]) -> frozenset[Index]:
 def _worse(outcomes: Mapping[Index, Outcome], living: Mapping[Index, Outcome]) -> frozenset[Index]:
     """Return the commands that went worse than at the `living` copy, as far as its answers are known."""
     refused = {index for index, outcome in outcomes.items() if 400 <= outcome.status < 500 or is_broken_off(outcome)}
-    refused -= {index for index, outcome in living.items() if outcome.status >= 400}
+    refused -= {at for at, outcome in living.items() if service_status(outcome) >= 400 or outcome == outcomes.get(at)}
     return (failed_commands(outcomes) - failed_commands(living)) | refused
 
 

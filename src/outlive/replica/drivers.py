@@ -42,6 +42,7 @@ would be cut at a snapshot that no living copy can restore."""
 TYPE_SECONDS = 10.0
 """How long a restore waits for the empty service to name its media type. That is the same for a stand-in, too."""
 PIECE_BYTES = 64 * 1024
+_NO_END = (ConnectionError, TimeoutError, http.client.IncompleteRead)
 _CHUNK_SIZE = re.compile(rb"([0-9a-fA-F]{1,16})[ \t]*(?:;.*)?\r?\n")
 
 
@@ -195,14 +196,17 @@ class HttpDriver:
 
     def _chunks(self, body: io.BufferedReader) -> Iterator[bytes]:
         """Python's client does not look at the end of a chunk, so what follows a wrong size may pass for the last."""
+        too_long = Misbehaviour(f"a chunk of the answer to GET {self._get} is longer than its size", COUNT_HINT)
         while size := _CHUNK_SIZE.fullmatch(body.readline(limits.RESPONSE_HEAD_BYTES_MAX)):
             if not (left := int(size[1], 16)):
+                if _goes_on_after_trailers(body):
+                    raise too_long
                 return
             while left and (piece := body.read1(min(left, PIECE_BYTES))):
                 left -= len(piece)
                 yield piece
             if len(end := body.read(2)) == 2 and end != b"\r\n":
-                raise Misbehaviour(f"a chunk of the answer to GET {self._get} is longer than its size", COUNT_HINT)
+                raise too_long
         raise http.client.IncompleteRead(b"")
 
     def restore(self, size: int, pieces: Iterator[bytes]) -> None:
@@ -222,7 +226,7 @@ class HttpDriver:
             response = connection.getresponse()
             deadline.check()
             if response.status // 100 != 2:
-                with contextlib.suppress(ConnectionError, http.client.IncompleteRead):  # the status says enough
+                with contextlib.suppress(*_NO_END):  # the status says enough
                     _discard_body(response, deadline)
                 raise self._refusal(response.status, asked)
             _discard_body(response, deadline)
@@ -239,7 +243,7 @@ class HttpDriver:
             with self._exchange("GET", self._get, TYPE_SECONDS, deadline) as connection:
                 connection.request("GET", self._get)
                 response = connection.getresponse()
-                with contextlib.suppress(ConnectionError, http.client.IncompleteRead):  # the head says enough
+                with contextlib.suppress(*_NO_END):  # the head says enough
                     _discard_body(response, deadline)  # little: the service is empty
         except Misbehaviour:  # an empty service may fail at that; if it is broken, the PUT will tell
             return 0, ""
@@ -268,8 +272,19 @@ class HttpDriver:
             connection.close()
 
 
+def _goes_on_after_trailers(body: io.BufferedReader) -> bool:
+    """Read up to the blank line that ends an answer in chunks, and say whether more bytes came with it."""
+    while rest := body.peek():
+        if not (line := body.readline(limits.RESPONSE_HEAD_BYTES_MAX)).strip():
+            return len(rest) > len(line)
+    raise http.client.IncompleteRead(b"")
+
+
 def _discard_body(response: http.client.HTTPResponse, deadline: Deadline) -> None:
     """Read an answer to its end. A plain `read` would wait for ever for one that drips."""
+    if response.length is None and not response.chunked:  # it ends with the connection, which `http.server` keeps
+        with contextlib.suppress(OSError), socket.socket(fileno=os.dup(response.fileno())) as own:
+            own.shutdown(socket.SHUT_WR)
     while response.read1(PIECE_BYTES):
         deadline.check()
     if response.length:  # `read1` raises that by itself only for chunks

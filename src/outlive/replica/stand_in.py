@@ -30,7 +30,7 @@ from outlive.errors import Misbehaviour
 from outlive.ordering import Delivered, OrderingStatus
 from outlive.replica.answers import TRY_LATER, AnswerDigest, is_lasting_refusal, without_fields
 from outlive.replica.apply import FAILED_BEFORE, Applied, Applier
-from outlive.replica.broken_off import is_broken_off
+from outlive.replica.broken_off import is_broken_off, service_status
 from outlive.replica.difference import Difference, first_difference, gravest_differences
 from outlive.replica.drivers import StateDriver
 from outlive.replica.letters import MISSING_STATE, request_line
@@ -209,8 +209,11 @@ class StandIn:
         self, replay: Replay, living: Mapping[Index, Outcome], log: Sequence[Delivered]
     ) -> dict[Index, Difference]:
         """Return those of them that succeeded on either side. Two refusals don't explain that states differ."""
-        wrong = self.misanswered(replay, living, log)
-        return {at: place for at, place in wrong.items() if min(living[at].status, replay.outcomes[at].status) < 400}
+        return {
+            at: place
+            for at, place in self.misanswered(replay, living, log).items()
+            if service_status(living[at]) < 400 or service_status(replay.outcomes[at]) < 400
+        }
 
     def digests(self, one: Outcome, other: Outcome) -> tuple[bytes, bytes]:
         """Return what is compared of two answers. Their fields count only if all else is the same.
@@ -222,7 +225,9 @@ class StandIn:
         return (here, there) if is_rest_equal else (without_fields(here), without_fields(there))
 
     def _contradicts(self, ours: Outcome, theirs: Outcome) -> bool:
-        """A success has to be the same. A refusal has to keep its status, as it has to at a rebuilt copy."""
+        """A success has to be the same. A refusal, or what broke off, has to keep its status, as at a rebuilt copy."""
+        if is_broken_off(theirs):
+            return service_status(ours) != service_status(theirs)
         if theirs.status < 400:
             here, there = self.digests(ours, theirs)
             return here != there
