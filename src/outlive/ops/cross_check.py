@@ -30,7 +30,7 @@ SECONDS_MAX = 30.0
 UNTRIED_SECONDS_MAX = 300.0
 """The same for a deploy, or if it does not. A service that starts slowly would otherwise never be checked."""
 PROGRESS_SECONDS = 10.0
-PROGRESS = "the check goes on: start {} of the service, of usually 3 to 7, or twice as many"
+PROGRESS = "the check goes on: start {} of the service; most checks need 3 to 7, and some twice as many"
 STILL_CHECKING = (
     "still checking, for up to {:g} s in all: what the export forgets would be lost"
     " - to go on without the check, press Ctrl-C and set snapshot.drill = false for one run"
