@@ -27,6 +27,11 @@ async def answer_before_reset(sent: bytes, body_bytes: int = 1 << 20) -> Answer:
         return await answered
 
 
+async def test_a_refusal_of_a_call_without_a_body_is_cut_by_a_reset() -> None:
+    answer = await answer_before_reset(b"HTTP/1.1 404 Not Found\r\n\r\nhalf", body_bytes=0)
+    assert answer == CallFailed(Fate.BROKEN, "the answer was cut off", 404)
+
+
 async def connection_to(listener: socket.socket, *, depth: int) -> Connection:
     new = functools.partial(Connection, HttpLimits(), depth, lambda: False, lets_finish=True)
     connection = await connect(listener.getsockname(), new)

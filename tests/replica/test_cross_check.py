@@ -16,7 +16,15 @@ from outlive import limits
 from outlive.ops.cross_check import unchecked
 from outlive.ordering import Delivered
 from outlive.protocols.fields import HttpLimits
-from outlive.replica.cross_check import Kind, check_successor, cross_check, kinds_of_writes, probes_for, restarts_for
+from outlive.replica.cross_check import (
+    RESTARTS_CHANGE_TOO_MUCH,
+    Kind,
+    check_successor,
+    cross_check,
+    kinds_of_writes,
+    probes_for,
+    restarts_for,
+)
 from outlive.replica.drill_verdict import DrillReport, living_outcomes
 from outlive.replica.drivers import HttpDriver
 from outlive.replica.misread import KeptMisread, Misread
@@ -284,6 +292,19 @@ async def test_a_comparison_that_is_cut_short_by_chance_vouches_for_nothing(
     state = json.dumps(json.loads(WHOLE) | {"at": 0, "orders": []}).encode()
     report = await checked.report(end=made(checked.store, 4, state, SessionTable().dump()))
     assert (report.result, "too many places" in report.why) == ("unclear", True)
+
+
+async def test_many_changes_may_hide_a_lost_counter(checked: Checked, monkeypatch: pytest.MonkeyPatch) -> None:
+    def execute(line: str, body: bytes = b"") -> tuple[bytes, int, bytes]:
+        answer = Shop.execute(checked.shop, line, body)
+        checked.shop.state.update({"cached": 0} if line.startswith("PUT") else {})
+        return answer
+
+    monkeypatch.setattr("outlive.replica.difference._WEIGHED_MAX", 1)
+    monkeypatch.setattr(checked.shop, "empty", lambda: (Shop.empty(checked.shop), checked.shop.state.update(cached=1)))
+    monkeypatch.setattr(checked.shop, "execute", execute)
+    checked.shop.forgets = ("last_id",)
+    assert await checked.report("GET /orders") == DrillReport("unclear", RESTARTS_CHANGE_TOO_MUCH)
 
 
 async def test_lost_items_are_named_before_a_changed_count(checked: Checked) -> None:

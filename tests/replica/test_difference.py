@@ -107,6 +107,7 @@ def test_large_whole_numbers_are_compared_exactly_however_they_are_written(pair:
         ({"follows": [[1, 2], [2, 1], 3]}, {"follows": [3, [2, 1], [1, 2]]}, ["/follows"]),
         ([{"tags": [1, 2]}], [{"tags": [2, 1]}], ["/0/tags"]),
         ([True], [1], ["/0"]),
+        ([True, 1], [1.0, True], [WHOLE]),
         ([float("inf")], ["Infinity"], ["/0"]),
         (1, 2, [WHOLE]),
     ],

@@ -135,6 +135,33 @@ async def test_the_answer_to_a_restore_needs_no_length(service: TinyService) -> 
     assert service.got[-1].body == b"state"
 
 
+async def test_an_empty_state_is_taken(service: TinyService) -> None:
+    service.answer = raw(http(b""))
+    assert await asyncio.to_thread(captured, HttpDriver(service.address, "/", "/")) == b""
+
+
+async def test_our_own_cut_is_not_the_end_of_the_answer_to_a_restore(
+    service: TinyService, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The head comes so late that the cut is due before the silence is too long."""
+    monkeypatch.setattr(drivers, "RESTORE_SECONDS", 3.0)
+    cut = asyncio.Event()
+
+    async def begin_late(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("PUT"):
+            asyncio.get_running_loop().call_later(1.5, writer.write, b"HTTP/1.1 200 OK\r\n\r\n")
+            await cut.wait()
+        else:
+            writer.write(http(b""))
+
+    service.answer = begin_late
+    try:
+        with pytest.raises(Misbehaviour, match="longer than 3 s"):
+            await asyncio.to_thread(restore, HttpDriver(service.address, "/", "/"), b"state")
+    finally:
+        cut.set()
+
+
 async def test_a_503_to_a_restore_may_pass_though_its_body_never_comes(service: TinyService, hasty: None) -> None:
     service.answer = raw(http(b"loading", 503)[:-2])
     with pytest.raises(Unavailable):
@@ -156,6 +183,7 @@ async def test_an_answer_in_chunks_is_taken(service: TinyService, trailer: bytes
         (raw(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nstate", close=True), "broke off, 4 bytes before its end"),
         (raw(CHUNKED + b"9\r\nstate", close=True), "IncompleteRead"),
         (raw(CHUNKED + b"002\r\nst\r\n00", close=True), "IncompleteRead"),
+        (raw(http(b"") + b"state"), "longer than its Content-Length"),
         (raw(b"HTTP/1.1 200 OK\r\nContent-Length: 0", close=True), "IncompleteRead"),
         (raw(http(b"Zoe\n").replace(b"Zoe", "Zoë".encode())), "longer than its Content-Length - count bytes"),
         (raw(CHUNKED + b"2\r\nst,10\n\r\n"), "longer than its size"),

@@ -346,15 +346,18 @@ class Connection(asyncio.Protocol):
     def _end_open_calls(self, *, was_reset: bool) -> None:
         """Judge the calls that the end of the connection has left.
 
-        what had come for the first           it ends in
-        nothing, or only an interim answer    what `_fate_without_answer` says; BROKEN after an interim one, if soon
-        a part of an answer with a length     BROKEN
-        an answer without a length            that answer, unless it may be cut (BROKEN) or a later call's (LOST)
+        what had come for the first                   it ends in
+        no status from 200 on                         `_fate_without_answer`; BROKEN for UNANSWERED if some bytes came
+        a part of an answer with a length or chunks   BROKEN
+        an answer with neither                        that answer, unless it may be cut (BROKEN) or another's (LOST)
+
+        A reset after the refusal of a body does not count as a cut. Node sends one if it has not read all of that body.
         """
+        unread = was_reset and self._body_bytes > 0
         at_once = not was_reset and self._loop.time() - self._began_at < SERVER_TIMEOUT_SECONDS_MIN
         lost = self._fate_without_answer(closed_at_once=at_once)
-        try:  # after a refusal, a reset is put down to the unread body: the service has said itself that it refuses
-            outcome = self._parser.eof(unread=was_reset and self._body_bytes > 0)
+        try:
+            outcome = self._parser.eof(unread=unread)
         except BadResponse as error:
             status = self._parser.status
             is_broken = status >= 200 or (self._answering and lost is Fate.UNANSWERED)  # a timeout may follow a 103
@@ -366,8 +369,7 @@ class Connection(asyncio.Protocol):
             self._fail(CallFailed(Fate.LOST, LAST_TOO_EARLY))
         else:
             # An answer that ends with its connection looks whole if we cut it, or the service died meanwhile.
-            # A refusal may end by a reset, as chance has it: the service has not read all of the body (Node).
-            broken = (was_reset and outcome.status < 400) or self._aborted or self._is_dying()
+            broken = (was_reset and not (unread and outcome.status >= 400)) or self._aborted or self._is_dying()
             broke_off = CallFailed(Fate.BROKEN, "the answer was cut off", outcome.status)
             self._calls.popleft()(broke_off if broken else outcome)
 

@@ -38,6 +38,7 @@ from outlive.replica.drill_verdict import (
     living_outcomes,
     no_result,
     not_taken_back,
+    status_at,
 )
 from outlive.replica.misread import STORED_OTHERWISE
 from outlive.replica.samples import UNANSWERED, place_of
@@ -59,6 +60,7 @@ NEITHER_IS_WHOLE = (
     "%s (the export forgets state, so mend it: a restore changes %s; but a replay answers %s otherwise than clients"
     " were told: --trust snapshot keeps those answers, and --trust log what is forgotten)"
 )
+RESTARTS_CHANGE_TOO_MUCH = "restarts change too many places to look at the rest"
 _FOR_THE_WRITE = re.compile(rb"^(?:content-[\w-]+|if(?:-[\w-]+)?|range|prefer):.*\n", re.IGNORECASE | re.MULTILINE)
 """With a write's conditions, a probe would get 304 or 412 whatever the service holds."""
 _IN_THE_SNAPSHOT = {"one": " (the snapshot has less)", "other": " (the snapshot has more)", "": ""}
@@ -67,6 +69,10 @@ _LOCATION = re.compile(rb"^location: *(?:(?:https?:)?//[^/?#\s]*)?+(/(?!\?)[^#\x
 """Finds the path and query that an answer leads to, unless that is relative, the root, or not ASCII."""
 Straight = tuple[Replay, Sequence[bytes]]
 """A replay without a restart, and the probes that it answered."""
+
+
+class _CutShort(Misbehaviour):
+    """The export could not be checked to its end."""
 
 
 class Kind(NamedTuple):
@@ -135,11 +141,11 @@ class _Check(NamedTuple):
         """Return the verdict, or why there is none."""
         try:
             return await self._verdict()
-        except NotRestored as error:
+        except (NotRestored, _CutShort) as error:
             with contextlib.suppress(OutliveError, OSError):  # an emptied snapshot may be taken where a full one is not
                 if unlike := await self.unlike_log():
                     return DrillReport("unlike_log", f"{unlike} (nor could the export be checked: {error})")
-            return DrillReport("not_restored", str(error))
+            return DrillReport("not_restored" if isinstance(error, NotRestored) else "unclear", str(error))
         except (OutliveError, OSError) as error:
             return no_result(error)
 
@@ -227,7 +233,14 @@ class _Check(NamedTuple):
         """Return a replay in which nothing succeeds that had failed, even if no export shows its effect.
 
         It might undo what the export forgets, or have its retry refused, and both stand-ins would agree on that.
-        But later writes may need what it did before it failed. Then failures stay in; 503s only if there are no others.
+        But later writes may need what it did before it failed.
+
+        the first row that holds                                  what is left out
+        the service ends or hangs if nothing is left out          all that had failed
+        all that had failed does so again                         nothing
+        no further write goes otherwise without what succeeds     that; all that had failed, if then more succeeds
+        what succeeds had got both 503s and other 5xx             those with 503, which surely had no effect
+        anything else                                             nothing
         """
         failed = frozenset(at for at in failed_commands(self.living) if self.start is None or at > self.start.index)
         try:
@@ -243,7 +256,7 @@ class _Check(NamedTuple):
             straight, probes = await self._straight(failed, probes)
         if self._went_otherwise(straight).keys() <= self._went_otherwise(plain[0]).keys():
             return straight, probes
-        unavailable = frozenset(at for at in made_good if self.living[at].status == 503)
+        unavailable = frozenset(at for at in made_good if status_at(self.living, at) == 503)
         return plain if unavailable in (frozenset(), made_good) else await self._straight(unavailable, probes)
 
     def _went_otherwise(self, replay: Replay) -> dict[Index, bytes]:
@@ -328,6 +341,8 @@ class _Check(NamedTuple):
         if counted:
             counted -= _patterns(between(straight[0], await self.stand_in.carry_on(straight[0].state)))
         place = next((place for place in first if place.pattern in counted), None)
+        if not place and (is_cut_short(first) or is_cut_short(second)):
+            raise _CutShort(RESTARTS_CHANGE_TOO_MUCH)
         return place and msgspec.structs.replace(place, cause=STORED_OTHERWISE)
 
     def _other_answers(self, straight: Replay, restarted: Replay, probes: Sequence[bytes]) -> dict[object, Difference]:

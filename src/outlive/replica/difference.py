@@ -92,6 +92,8 @@ _STRING_OR_BRACKET = re.compile(r'"(?:[^"\\]++|\\.)*+"?|[][{}]', re.DOTALL)
 _DEPTH_STEPS = {"[": 1, "{": 1, "]": -1, "}": -1}
 _DEPTH_MAX = 100
 _DIGITS_MAX = 300
+_NO_BOOLEANS = {0: "\0number 0", 1: "\0number 1"}
+"""As `_as_text` has them. As numbers they would equal false and true."""
 _EXPONENT_CHARACTERS_MAX = 8
 _PLACE_END_CHARACTERS = 250
 """Of a longer key or place only so much of both ends is kept. It gets into /status, and clients choose the keys."""
@@ -465,7 +467,7 @@ def _shallow(text: str) -> str:
 
 def _integer(digits: str) -> int | str:
     """Python refuses to convert thousands of digits."""
-    return int(digits) if len(digits) <= _DIGITS_MAX else _as_text(digits)
+    return _as_text(digits) if len(digits) > _DIGITS_MAX else _NO_BOOLEANS.get(number := int(digits), number)
 
 
 def _members(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -484,7 +486,7 @@ def _exact(number: str) -> int | float | str:
         return _as_text(number)
     exact = Decimal(number).normalize(Context(prec=len(number), Emax=MAX_EMAX, Emin=MIN_EMIN))
     if exact.adjusted() < _DIGITS_MAX and exact == exact.to_integral_value():
-        return int(exact)  # above 2**53, a float would not equal the same number without a point
+        return _integer(str(int(exact)))  # above 2**53, a float would not equal the same whole number
     return float(number) if Decimal(repr(float(number))) == exact else _as_text(exact)
 
 
@@ -504,7 +506,7 @@ def _of_values(where: str, one: Any, other: Any, ignored: Sequence[str], known: 
                 yield Difference(place, _ONE_SIDED, likely_cause(key, ""), "one" if key in one else "other")
     elif isinstance(one, list) and isinstance(other, list):
         yield from _of_lists(where, one, other, ignored, known)
-    elif one != other or isinstance(one, bool) != isinstance(other, bool):
+    elif one != other:
         yield Difference(where or WHOLE, "", likely_cause(one, other))
 
 

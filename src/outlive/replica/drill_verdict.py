@@ -187,7 +187,7 @@ def _let_through(replay: Replay, living: Mapping[Index, Outcome], log: Sequence[
     It excuses no difference: a rebuilt copy would execute it too, and the export may have forgotten a lock.
     """
     for index, command in commands_of(log):
-        if (status := _status(living, index)) in TRY_LATER and _status(replay.outcomes, index) < 400:
+        if (status := status_at(living, index)) in TRY_LATER and status_at(replay.outcomes, index) < 400:
             return LET_THROUGH % (request_line(command.head), status)
     return ""
 
@@ -215,11 +215,11 @@ async def like_living(
         failed_before = failed_here
         if has_new_failure:
             continue
-        statuses = [(at, _status(living, at), _status(replay.outcomes, at)) for at in living if at not in left_out]
+        statuses = [(at, status_at(living, at), status_at(replay.outcomes, at)) for at in living if at not in left_out]
         made_good = {at for at, there, here in statuses if makes_good(there, here)}
         if not (made_good and differs(replay.state)):
             return replay
-        left_out |= choose({at: _status(living, at) for at in made_good}, (_status(living, at) for at in left_out))
+        left_out |= choose({at: status_at(living, at) for at in made_good}, (status_at(living, at) for at in left_out))
     raise Misbehaviour(NO_END)
 
 
@@ -235,7 +235,7 @@ async def _wrong_read(replay: Replay, replay_without: ReplayWithout) -> Differen
     return msgspec.structs.replace(first, at=ANSWER) if second == first else second
 
 
-def _status(outcomes: Mapping[Index, Outcome], index: Index) -> int:
+def status_at(outcomes: Mapping[Index, Outcome], index: Index) -> int:
     """Return the status of a copy's answer. What was left out changed as little as a 503.
 
     It is 0 if that is forgotten. In a replay that means a success, for `_keep_error` has all the others.
@@ -246,14 +246,14 @@ def _status(outcomes: Mapping[Index, Outcome], index: Index) -> int:
 
 def failed_commands(outcomes: Mapping[Index, Outcome]) -> frozenset[Index]:
     """Return the commands that a copy failed, or left out."""
-    return frozenset(index for index in outcomes if _status(outcomes, index) >= 500)
+    return frozenset(index for index in outcomes if status_at(outcomes, index) >= 500)
 
 
-def _worse(outcomes: Mapping[Index, Outcome], living: Mapping[Index, Outcome]) -> frozenset[Index]:
-    """Return the commands that went worse than at the `living` copy, as far as its answers are known."""
-    refused = {index for index, outcome in outcomes.items() if 400 <= outcome.status < 500 or is_broken_off(outcome)}
-    refused -= {at for at, outcome in living.items() if service_status(outcome) >= 400 or outcome == outcomes.get(at)}
-    return (failed_commands(outcomes) - failed_commands(living)) | refused
+def _worse(outcomes: Mapping[Index, Outcome], others: Mapping[Index, Outcome]) -> frozenset[Index]:
+    """Return the commands that went worse than at another copy, as far as its answers are known."""
+    refused_or_cut = {at for at, outcome in outcomes.items() if 400 <= outcome.status < 500 or is_broken_off(outcome)}
+    no_better = {at for at, other in others.items() if service_status(other) >= 400 or other == outcomes.get(at)}
+    return (failed_commands(outcomes) - failed_commands(others)) | (refused_or_cut - no_better)
 
 
 def not_taken_back(lost: Difference, snapshot: str = "a snapshot", *, more: Sequence[Difference] = ()) -> DrillReport:

@@ -171,7 +171,7 @@ class HttpDriver:
         deadline = Deadline()
         with self._exchange("GET", self._get, limits.STATE_SILENCE_SECONDS_MAX, deadline) as connection:
             connection.request("GET", self._get)
-            response = connection.getresponse()
+            own, response = connection.sock, connection.getresponse()  # that may take the socket away
             deadline.check()
             if response.status == http.HTTPStatus.NOT_FOUND:
                 raise Misbehaviour(f"GET {self._get} is answered with 404", NO_ROUTE_HINT)
@@ -179,20 +179,22 @@ class HttpDriver:
                 raise Misbehaviour(f"GET {self._get} is answered with {response.status}")
             if not response.chunked and response.length is None:
                 raise Misbehaviour(f"the answer to GET {self._get} has neither Content-Length nor chunks")
+            if response.length == 0:
+                own.setblocking(False)  # or the look for bytes beyond the end would wait for some
             pieces = self._chunks(response.fp) if response.chunked else self._plain(response, deadline)
             for piece in deadline.watch(pieces):
                 sink.write(piece)
 
     def _plain(self, response: http.client.HTTPResponse, deadline: Deadline) -> Iterator[bytes]:
         """Bytes beyond the announced end are seen only if they come with some before it, as they nearly always do."""
-        while left := response.length:
-            if len(response.peek()) > left:
-                what = f"the answer to GET {self._get} is longer than its Content-Length"
-                raise Misbehaviour(what, COUNT_HINT)
+        while len(response.peek()) <= (left := response.length or 0):
+            if not left:
+                return
             if not (piece := response.read1(min(left, PIECE_BYTES))):
                 deadline.check()
                 raise Misbehaviour(f"the answer to GET {self._get} broke off, {left} bytes before its end")
             yield piece
+        raise Misbehaviour(f"the answer to GET {self._get} is longer than its Content-Length", COUNT_HINT)
 
     def _chunks(self, body: io.BufferedReader) -> Iterator[bytes]:
         """Python's client does not look at the end of a chunk, so what follows a wrong size may pass for the last."""
@@ -287,6 +289,7 @@ def _discard_body(response: http.client.HTTPResponse, deadline: Deadline) -> Non
             own.shutdown(socket.SHUT_WR)
     while response.read1(PIECE_BYTES):
         deadline.check()
+    deadline.check()  # `_cut_after` ends an answer without a length just as the service would
     if response.length:  # `read1` raises that by itself only for chunks
         raise http.client.IncompleteRead(b"", response.length)
 
