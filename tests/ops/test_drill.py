@@ -404,9 +404,19 @@ def test_a_stand_in_may_name_its_own_address_at_any_host(host: str) -> None:
     assert pattern.sub(b"", f"http://{host}:4001/7".encode()) == b"http:///7"
 
 
+@pytest.mark.parametrize("word", ["localhost:${PORT_OF_APP:-%s}/state", "cat >/dev/tcp/127.0.0.1/%s"])
+def test_no_hook_of_a_shell_keeps_the_living_port(tmp_path: Path, word: str) -> None:
+    hooks = SnapshotConfig(driver="command", capture=["get"], restore=["bash", "-c", word % 3001])
+    told = drill.stand_in_config(
+        msgspec.structs.replace(drilled(tmp_path, ["app"]), snapshot=hooks), tmp_path / "drill"
+    )
+    assert told.snapshot.restore == ["bash", "-c", word % "{port}"]
+
+
 def test_no_stand_in_gets_a_state_that_leads_into_the_living_copy() -> None:
     host, state = Path("/var/lib/shop"), [b'{"file": "/var/lib/s', b'hop/app/a"}']
     assert living_path(host, state, [f"{host}/app"]) == "/var/lib/shop/app"
+    assert living_path(host, [rb'{"file": "\/var\/lib\/shop\/app\/a"}'], [f"{host}/app"]), "as PHP writes it"
     assert not living_path(host, [b'{"file": "a"}'], [f"{host}/app"])
 
 

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from tests.replica.pair import Pair
 from tests.storage.made import CLUSTER, made
 
 from outlive import limits
@@ -25,49 +26,12 @@ from outlive.replica.difference import (
     ORDER,
     WHOLE,
     Difference,
-    differences,
     gravest_differences,
     likely_cause,
 )
-from outlive.replica.directory_driver import DirectoryDriver
 from outlive.replica.drill_verdict import not_taken_back, what_happens
 from outlive.replica.place import Place
-from outlive.storage.snapshot_file import Snapshot
 from outlive.storage.snapshots import SnapshotStore
-
-
-class Pieces:
-    def __init__(self) -> None:
-        self.data = b""
-
-    def write(self, data: bytes) -> None:
-        self.data += data
-
-
-class Pair:
-    """Two states, and a place to compare them in."""
-
-    def __init__(self, directory: Path) -> None:
-        self.places = directory / "a", directory / "b"
-        self.stores = [SnapshotStore(directory / name, CLUSTER) for name in ("1", "2")]
-        self.room = directory / "room"
-        self.room.mkdir()
-        for place in self.places:
-            place.mkdir()
-
-    def of(self, *states: bytes, ignored: tuple[str, ...] = ()) -> list[Difference]:
-        one, other = (made(store, 1, state) for store, state in zip(self.stores, states, strict=True))
-        return list(differences(one, other, self.room, ignored))
-
-    def of_directories(self) -> list[Difference]:
-        one, other = self._archived()
-        return list(differences(one, other, self.room, ()))
-
-    def _archived(self) -> Iterator[Snapshot]:
-        for store, place in zip(self.stores, self.places, strict=True):
-            pieces = Pieces()
-            DirectoryDriver(place).capture(pieces)
-            yield made(store, 1, pieces.data, driver="directory")
 
 
 @pytest.fixture
@@ -561,6 +525,14 @@ def test_tables_in_an_order_that_only_the_service_knows_are_compared_by_cells(pa
                 database.execute(f"CREATE TABLE {table} (tag COLLATE backwards PRIMARY KEY, note) WITHOUT ROWID")
                 database.executemany(f"INSERT INTO {table} VALUES (?, ?)", [("x", note), ("y", "")])
     assert [*map(str, pair.of_directories())] == ["db, table unequal, row 2, column note"]
+
+
+def test_no_view_is_run_that_has_the_name_of_a_pragma(pair: Pair) -> None:
+    """It might never end."""
+    for place in pair.places:
+        with closing(sqlite3.connect(place / "db")) as database:
+            database.execute(f"CREATE VIEW pragma_user_version AS SELECT '{place.name}'")
+    assert [found.is_in_bytes for found in pair.of_directories()] == [True]
 
 
 def test_a_link_may_hold_a_text_that_is_too_long_for_a_name(pair: Pair) -> None:

@@ -38,6 +38,8 @@ Job = Literal["drill", "read-back", "cross-check"]
 SETTINGS, REPORT = "stand-in.toml", "report.json"
 STARTS = "starts"
 """In a cross-check, this file grows by a byte at each start of the service. The run tells its user how far it is."""
+_IN_A_HOOK = r"(?<![\d./-])|:-|/dev/tcp/[^/\s]+/"
+"""A port that is missed there would put an old state into the living copy. So only parts of names and numbers stay."""
 _BEFORE_A_PORT = "|".join(
     (
         r"(?:localhost|127\.\d+\.\d+\.\d+|0\.0\.0\.0|\[::1?\]|HOST\}?|(?<![\w.\]-])(?<!\w\")):",  # this machine
@@ -159,7 +161,7 @@ def stand_in_config(config: SidecarConfig, home: Path) -> SidecarConfig:
     host, port = split_address(app.address)
     in_variables = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}", port, new_paths)
     in_command = _moving(f"{re.escape(host)}:|{_BEFORE_A_PORT}|{_BEFORE_AN_ARGUMENT}", port, new_paths)
-    hook = _moving(r"(?<![\d./-])", port, new_paths)  # one that is missed would put an old state into the living copy
+    hook = _moving(_IN_A_HOOK, port, new_paths)
     inherited = map("=".join, child_environment({}).items())
     leading_here = [variable for variable in inherited if in_variables([variable]) != [variable]]
     variables = in_variables([*leading_here, *map("=".join, app.env.items())])

@@ -161,7 +161,8 @@ def living_path(living: Path, data: Iterable[bytes], directories: Sequence[str])
     if exists(living.parent / CLUSTER_NAME):
         return ""
     spellings = (path for one in directories for path in (one, os.path.abspath(one), os.path.realpath(one)))
-    paths, before = set(map(os.fsencode, spellings)), b""
+    paths = {os.fsencode(path).replace(b"/", slash) for path in spellings for slash in (b"/", rb"\/")}  # JSON has both
+    before = b""
     for piece in data:
         before = before[-max(map(len, paths), default=0) :] + piece
         if found := next((path for path in paths if path in before), None):

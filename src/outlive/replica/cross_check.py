@@ -352,7 +352,7 @@ class _Check(NamedTuple):
             found[index, stand_in.digests(straight.outcomes[index], restarted.outcomes[index])] = place
         samples = {sample.head for sample in self.end.manifest.samples}
         for head, expected, got in zip(probes, straight.probed, restarted.probed, strict=False):
-            if expected and got and expected != got:
+            if got and expected != got and (expected or got == UNANSWERED):  # no probe follows that one
                 found[head, expected, got] = place_of(head, is_sample=head in samples)
         return found
 

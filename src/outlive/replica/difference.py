@@ -331,6 +331,7 @@ def _of_databases(name: str, one: Path, other: Path) -> Iterator[Difference]:
         with closing(sqlite3.connect(one)) as first, closing(sqlite3.connect(other)) as second:
             for database in (first, second):
                 database.text_factory = _Text
+                database.setconfig(sqlite3.SQLITE_DBCONFIG_ENABLE_VIEW, False)  # an endless one may pose as a pragma
                 database.execute("PRAGMA writable_schema = ON")  # skips what only the service's newer SQLite can parse
                 database.execute("PRAGMA schema_version").fetchall()  # now closing it moves its log into its bytes
             yield from _of_schemas(name or WHOLE, first, second)
