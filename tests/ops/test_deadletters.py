@@ -528,3 +528,32 @@ async def test_a_copy_that_is_not_ready_says_that_it_may_not_know_all(host: Host
         assert (await desk.ask("GET /deadletters"))[1] == {"letters": [], "may_be_incomplete": False}
     finally:
         await desk.close()
+
+
+async def test_a_letter_stays_if_the_answer_to_its_first_retry_is_forgotten(
+    desk: Desk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That retry was ordered just as writes were refused, so the service has never seen it."""
+    monkeypatch.setattr(limits, "SESSION_WINDOW", 20)
+    executed, index = (await desk.submit(HARMLESS)).index, (await desk.submit(POISON)).index
+    await until(lambda: desk.copy.recovery.ready)
+    desk.mended, applier = True, desk.copy.applier
+    applier.holds += 1
+    desk.copy.majority.rulings.tell(Unrepeatable(ME, executed, HARMLESS.head, "the body"))
+    await until(lambda: desk.copy.majority.rulings.halting)
+    end, retrying = desk.host.ordering.last_index, asyncio.create_task(desk.ask(f"POST /deadletters/{index}/retry"))
+    await until(lambda: desk.host.ordering.last_index > end)
+    applier.holds -= 1
+    applier.advance()
+    assert (await retrying)[0] == 503
+    await desk.ask(f"POST /deadletters/{executed}/drop")
+    await until(lambda: desk.copy.recovery.ready and [*applier.sessions.letters] == [index])
+    for _ in range(25):
+        await desk.submit(HARMLESS)
+    status, refusal = await desk.ask(f"POST /deadletters/{index}/retry")
+    assert (status, refusal["code"], [*applier.sessions.letters]) == (409, "dedup_window_expired", [index])
+
+
+async def test_a_wrong_method_does_not_say_that_a_letter_is_gone(desk: Desk) -> None:
+    index = (await desk.submit(POISON)).index
+    assert (await desk.ask(f"GET /deadletters/{index}/drop"))[1]["code"] == "not_found"

@@ -548,3 +548,17 @@ async def test_a_retry_is_not_said_to_be_in_flight_after_a_failed_retrial(copy: 
     assert code(await answer(copy.submit(key=b"k"))) == "key_in_flight"
     copy.majority.rulings.halts.reinstate(3)
     assert code(await answer(copy.submit(key=b"k"))) == "outcome_unknown"
+
+
+async def test_an_answer_of_which_only_the_status_was_compared_does_not_leave(copy: Copy) -> None:
+    """Most copies may have given another id."""
+    await answer(copy.submit())
+    copy.applier.until = 1
+    replies = copy.submit()
+    await until(lambda: copy.ordering.last_index == 2)
+    unrepeatable = Unrepeatable(ReplicaId(1), 1, command(1).head, "the body")
+    copy.ordering.deliver(batch_of(note_command(unrepeatable, OTHER, 0, 0)))
+    await until(lambda: copy.majority.rulings.halting)
+    copy.applier.until = FOR_EVER
+    copy.applier.advance()
+    assert code(await answer(replies)) == "outcome_unknown"

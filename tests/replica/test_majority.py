@@ -247,6 +247,7 @@ async def test_a_success_that_came_of_missing_state_stops_writes_and_is_given_up
     await until(lambda: view.agreement.agreed == 1)
     three.views[THREE].disown_majority(Trouble(1, "", undone=True), "status 409, not 201")
     await until(lambda: view.rulings.halting)
+    assert view.rulings.ignores(Resume(1, force=False)), "it may have been sent before that was known"
     view.rulings.tell(Resume(1))
     await until(lambda: not view.rulings.halting)
     assert view.agreement.is_given_up(1)

@@ -10,8 +10,9 @@ from tests.replica.parts import FINGERPRINT, command
 from outlive import limits
 from outlive.errors import StorageBroken
 from outlive.replica import sessions
+from outlive.replica.letters import letter
 from outlive.replica.sessions import EXECUTE, KEY_REUSED, WINDOW_EXPIRED, SessionTable, Verdict
-from outlive.types import Command, Index, Outcome
+from outlive.types import Command, Index, Outcome, ReplicaId
 
 OTHER = b"o" * 16
 
@@ -335,3 +336,11 @@ def test_tables_at_different_indices_have_most_slices_in_common(
 def test_nonsense_is_no_table(data: bytes) -> None:
     with pytest.raises(StorageBroken):
         SessionTable.load([data])
+
+
+def test_the_letter_by_which_a_failed_copy_is_forgiven_is_not_pushed_out() -> None:
+    table = SessionTable()
+    table.undone[ReplicaId(1)] = 1
+    for index in range(1, limits.LETTERS_MAX + 2):
+        table.keep(letter(index, command(index), "alone"))
+    assert [*table.letters][:2] == [1, 3]

@@ -44,6 +44,7 @@ from outlive.replica.desk import request_id_of
 from outlive.replica.halts import Ruling
 from outlive.replica.letters import LACKS_STATE_HINT, OMISSION_HINT, Letter, is_halt, letter
 from outlive.replica.notes import Note, Resume, SetAside
+from outlive.replica.sessions import WINDOW_EXPIRED
 from outlive.replica.wiring import Copy
 from outlive.tasks import WatchedTasks
 from outlive.types import Call, Index, Outcome, Reply
@@ -105,6 +106,8 @@ class DeadLetters:
                 self._answer_later(self._retry(letters[index]), respond)
             case b"POST", [index, "drop"] if index in letters:
                 self._answer_later(self._drop(letters[index], force=query == b"force=true"), respond)
+            case _, [index, *_] if index in letters:
+                respond(_NO_SUCH_VERB, b"", False)
             case _, [index, *_] if re.fullmatch(r"[0-9]{1,20}", index):
                 respond(self._what_became_of(int(index)), b"", False)
             case _:
@@ -167,7 +170,10 @@ class DeadLetters:
             return [*letters, self._rulings.fatal]
         index = self._awaits_operator
         command = self._applier.majority.ahead.command_at(index) if index else None
-        return letters if command is None else [*letters, letter(index, command, "operator")]
+        if command is None:
+            return letters
+        found = letter(index, command, "operator")
+        return [*letters, msgspec.structs.replace(found, head=b"", body=b"") if command.is_note else found]
 
     def _unreached(self, halting: Ruling) -> Letter:
         """Return the letter of a command that this copy does not get to, as the log tells; maybe without a time."""
@@ -202,6 +208,7 @@ class DeadLetters:
         is set aside, and gets a letter       is dropped
         is refused with all other writes      stays
         is not ordered, or not in time        stays
+        repeats one whose answer is gone      stays
         """
         if kept.index == self._awaits_operator:
             return _UNDECIDED if self._rulings.fatal is None else _ENDS_LATER
@@ -216,7 +223,7 @@ class DeadLetters:
             hint = OMISSION_HINT if self._rulings.halts.omission_suspected else hint
             hint = LACKS_STATE_HINT if self._rulings.halts.snapshots_suspected else hint
             return problem(503, "not_deterministic", f"All writes are refused. {halt.why}", hint)
-        if not reply.index:
+        if not reply.index or reply.outcome is WINDOW_EXPIRED:
             return reply.outcome
         set_aside = self._rulings.of(reply.index) is not None
         if set_aside and not self._has_letter(reply):
@@ -289,7 +296,8 @@ class DeadLetters:
         note, still_kept = Resume(kept.index, for_good=kept.cause != "alone", force=force), self._still_kept(kept)
         done = await self._order(note, lambda: still_kept() and not self._rulings.ignores(note))
         if self._rulings.ignores(note):
-            return _WOULD_LOSE if note.for_good else _CHANGED
+            is_of_snapshots = self._rulings.halts.snapshots_suspected
+            return _CHANGED if not note.for_good else _WOULD_RESTORE if is_of_snapshots else _WOULD_LOSE
         return _json({"index": kept.index, "done": self._after_drop(kept)}) if done else _UNKNOWN
 
     def _after_drop(self, kept: Letter) -> str:
@@ -345,6 +353,9 @@ _NO_SUCH_LETTER = problem(
     "No such dead letter",
     "if there was one, it may have been dropped, or retried, which `outlive logs` tells; `outlive deadletter list` or"
     " GET /deadletters shows those that are left, but a copy that is catching up knows only the older ones",
+)
+_NO_SUCH_VERB = problem(
+    404, "not_found", "A dead letter has no such page", "use GET /deadletters/N, or POST to that with /retry or /drop"
 )
 _UNDECIDED = problem(
     409, "undecided", "It is not known yet whether the request was executed", "drop it, which sets it aside, or wait"

@@ -521,6 +521,8 @@ class AnswerDesk:
             reply = waiter.reply
             if reply is not None and self._waits(waiter):
                 self._forget(reply.request_id, waiter)
+                if self._majority.may_have_changed(reply.index):  # only its status was compared
+                    reply = Reply(outcome_unknown(reply.request_id), 0, reply.request_id)
                 waiter.done(reply)
 
     def _waits(self, waiter: Waiter) -> bool:

@@ -134,7 +134,8 @@ class Rulings:
         """Say whether a drop would have no effect now, since things are worse than the operator has seen."""
         if not self.halts.is_in_force(note.index):
             return False
-        return not note.for_good or (not note.force and self._most_lack_a_write())
+        would_lose = self._most_lack_a_write() or note.index in self._wrong_successes
+        return not note.for_good or (would_lose and not note.force)
 
     def _most_lack_a_write(self, index: Index | None = None) -> bool:
         """Say whether most copies have failed at an acknowledged write: at the one at `index`, if that is given."""
@@ -310,6 +311,7 @@ class Rulings:
         But what clients were told of is lost only if most copies lack it, or should never have accepted it.
         """
         lost = self._most_lack_a_write(index) or index in self._wrong_successes
+        self._wrong_successes.discard(index)  # or a copy that starts from a later snapshot would judge otherwise
         self._dropped_at[index] = at
         if for_good:
             self._dealt_with.add(index)

@@ -195,9 +195,9 @@ class SessionTable:
         return next((letter for letter in self.letters.values() if letter.halts), None)
 
     def keep(self, letter: Letter) -> None:
-        """Keep a dead letter, and forget the oldest if there are too many; never one that refuses writes."""
+        """Keep a dead letter, and forget the oldest if there are too many; never one whose drop changes anything."""
         self.letters[letter.index] = letter
-        others = (index for index, old in self.letters.items() if not old.halts)
+        others = (index for index, old in self.letters.items() if not old.halts and index not in self.undone.values())
         if len(self.letters) > limits.LETTERS_MAX and (oldest := next(others, 0)):
             del self.letters[oldest]
 
