@@ -28,7 +28,7 @@ from outlive.storage.lmdb import LmdbStore
 from outlive.storage.snapshot_file import Snapshot
 from outlive.storage.snapshots import SnapshotStore
 from outlive.strict_toml import dump
-from outlive.types import Vote
+from outlive.types import Batch, Vote
 
 VERSION = Version(["one"], {})
 
@@ -310,3 +310,18 @@ def test_a_record_of_answers_that_cannot_be_read_stops_a_deploy_and_no_other_run
     deploy = resumption.Resumption(RunConfig(snapshot=SnapshotConfig(driver="http")), left.directory, print, None)
     with pytest.raises(StorageBroken, match="the answers of r3 can't be read"):
         deploy.prepare(left.cluster, Version(["two"], {}), keep_log=False)
+
+
+def test_a_deploy_is_refused_whole_if_a_copy_that_differs_has_cut_its_log_further(left: Left) -> None:
+    """Slot 4 holds no command, so all snapshots are of the same index."""
+    cluster = left.cluster.cluster
+    for replica, slot, state in zip(left.replicas, (4, 3, 3), (b"[9]", b"[1]", b"[1]"), strict=True):
+        with closing(LmdbStore(*replica)) as store:
+            store.recover()
+            store.commit([Persist(1, BALLOT, [(4, Vote(BALLOT, Batch(0, b"")))], 4)])
+        snapshots = SnapshotStore(replica.directory / "snapshots", cluster)
+        made(snapshots, slot, state, index=3, cluster=cluster, version=VERSION.digest)
+    left.replicas[0].drop_log()
+    with pytest.raises(IdentityRefused, match=r"r1 differs.*members replace r1"):
+        Admission(left.directory).admit(left.cluster, Version(["two"], {}))
+    assert [replica.held()[0].slot for replica in left.replicas] == [4, 3, 3]

@@ -228,8 +228,13 @@ class Admission:
         if not all(replica.snapshot() for replica in replicas):
             check_again()
             return
-        self.kept = self._directory.copy_logs(cluster, replicas)
         source, parted = most_alike(replicas, ignored)
+        if beyond := [one.name for one in parted if one.starts_after(source.held()[0].slot)]:
+            raise IdentityRefused(
+                f"{beyond[0]} differs, and its log starts after the snapshot that most have - {self._directory.path}",
+                f"run the last version, and `outlive members replace {beyond[0]}`; then deploy again",
+            )
+        self.kept = self._directory.copy_logs(cluster, replicas)
         self.warnings += overwritten(source, parted, self.kept)
         _have_restored(replicas if self._earlier_version(cluster) else [*parted], self.kept)
         check_again()

@@ -40,7 +40,7 @@ WORK = "work"
 LINKED = frozenset({".venv", "venv", "node_modules"})
 PATH_START = r"""(?:(?<![\w.-])(?<!:/)|(?<=:-)|(?<=(?<![^\s'"=])-[A-Za-z]))"""
 """Not within a name or a URL's `//`. A path may follow `:-` in a shell's default, or a short option such as `-I`."""
-ABSOLUTE = re.compile(PATH_START + r"(?<!})(?:/[\w.-]+)+")
+ABSOLUTE = re.compile(PATH_START + r"(?<!})/[\w.-]+(?:/+[\w.-]+)*")
 ODD_ABSOLUTE = re.compile(PATH_START + r"(?<!})(?:/[^/:;=\n'\"]*[^/:;=\s'\"])+")
 """With spaces and signs in its names. It may run on into the next word, so it can't replace the one above."""
 CLIMBING = re.compile(r"(?:(?<![\w./}-])|(?<=:///))\.\.(?=/)(?:/+[^\s/:;,?&|<>'\"]+)*")
@@ -374,8 +374,8 @@ def moved(text: str, root: Path, place: str) -> str:
         text = re.sub(rf"(?<![\w/.-]){from_home}(?![\w.-])", lambda _: str(root), text)
     text = ABSOLUTE.sub(lambda path: _without_link(path[0], root), text)
     text = ODD_ABSOLUTE.sub(lambda path: _without_odd_link(path[0], root), text)
-    climbing = rf"({EXPANDED})?{PATH_START}{re.escape(str(root))}/\.\./"  # as in PATH=$PWD/../venv/bin
-    text = re.sub(climbing, lambda path: path[0] if path[1] else os.path.join(root.parent, ""), text)
+    climbing = rf"({EXPANDED})?{PATH_START}{re.escape(str(root))}(?:/+[\w.-]+)*/\.\.(?![\w.-])"  # $PWD/../venv/bin
+    text = re.sub(climbing, lambda path: path[0] if path[1] else os.path.realpath(path[0]), text)
     named = rf"({EXPANDED})?{PATH_START}{re.escape(str(root))}(?![\w.@+-])"
     return re.sub(named, lambda path: path[0] if path[1] or _is_beside(path) else place, text)
 
