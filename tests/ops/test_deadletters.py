@@ -557,3 +557,36 @@ async def test_a_letter_stays_if_the_answer_to_its_first_retry_is_forgotten(
 async def test_a_wrong_method_does_not_say_that_a_letter_is_gone(desk: Desk) -> None:
     index = (await desk.submit(POISON)).index
     assert (await desk.ask(f"GET /deadletters/{index}/drop"))[1]["code"] == "not_found"
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+async def test_a_letter_can_be_retried_after_that_of_its_last_retry_was_dropped(
+    desk: Desk, monkeypatch: pytest.MonkeyPatch, is_restored: bool
+) -> None:
+    first, applier = (await desk.submit(POISON)).index, desk.copy.applier
+    await until(lambda: desk.copy.recovery.ready)
+    with monkeypatch.context() as patch:
+        patch.setattr(limits, "CHANGE_SECONDS_MAX", -1)  # so the first letter stays
+        await desk.ask(f"POST /deadletters/{first}/retry")
+    await until(lambda: desk.copy.recovery.ready and len(applier.sessions.letters) == 2)
+    await desk.ask(f"POST /deadletters/{max(applier.sessions.letters)}/drop")
+    if is_restored:
+        desk.copy.majority.rulings._begin()  # a log that starts after them has no reports
+    desk.mended = True
+    status, answer = await desk.ask(f"POST /deadletters/{first}/retry")
+    assert (status, answer["status"], desk.tiny.bodies()) == (200, 200, [POISON.body])
+
+
+async def test_a_retry_that_is_ordered_is_not_said_to_have_had_no_effect(
+    desk: Desk, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first = (await desk.submit(POISON)).index
+    await until(lambda: desk.copy.recovery.ready)
+    monkeypatch.setattr(limits, "LETTER_SECONDS_MAX", 2.0)
+    monkeypatch.setattr(limits, "UNPROPOSED_SECONDS_MAX", 0.1)
+    monkeypatch.setattr(desk.tiny, "start", asyncio.Event().wait)  # it stays down
+    desk.copy.applier.until = desk.copy.applier.applied
+    end, retrying = desk.host.ordering.last_index, asyncio.create_task(desk.ask(f"POST /deadletters/{first}/retry"))
+    await until(lambda: desk.host.ordering.last_index > end)
+    await desk.process.kill()
+    assert (await retrying)[1]["code"] == "outcome_unknown"

@@ -274,6 +274,11 @@ def test_the_host_in_a_url_is_not_the_project() -> None:
     assert moved("http://app:80/ file:///app/a", Path("/app"), "/PLACE") == "http://app:80/ file:///PLACE/a"
 
 
+@pytest.mark.parametrize("url", ["http://[::1]/app", "postgres://u:p@/app?host=/run", "postgresql+psycopg:///app"])
+def test_nor_is_what_follows_an_odd_host(url: str) -> None:
+    assert moved(f"{url} @/app/flags", Path("/app"), "/PLACE") == f"{url} @/PLACE/flags"
+
+
 def test_a_second_link_to_the_replicated_files_leads_to_the_working_copy(tmp_path: Path) -> None:
     root, volume = tmp_path / "release", tmp_path / "volume"
     (volume / "uploads").mkdir(parents=True)

@@ -35,6 +35,29 @@ def test_a_second_run_is_refused_by_the_pid_of_the_first(tmp_path: Path) -> None
     second.release()
 
 
+def test_a_run_that_is_refused_leaves_the_ballast(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    first, dropped = RunDirectory(tmp_path), list[Path]()
+    first.claim()
+    (tmp_path / "r1" / "data").mkdir(parents=True)
+    monkeypatch.setattr("outlive.ops.rundir.drop_ballast", dropped.append)
+    with pytest.raises(IdentityRefused):
+        RunDirectory(tmp_path).claim()
+    first.release()
+    assert dropped == []
+
+
+def test_a_damaged_log_leaves_no_half_of_a_copy(tmp_path: Path) -> None:
+    directory = RunDirectory(tmp_path)
+    cluster = directory.cluster(1, "sync", "paxos")
+    data = directory.replica("r1") / "data"
+    LmdbStore(data, Identity(cluster.cluster, ReplicaId(1), 1, cluster.consensus)).close()
+    for file in data.rglob("*.mdb"):
+        file.write_bytes(b"x" * file.stat().st_size)
+    with pytest.raises(StorageBroken):
+        directory.copy_logs(cluster, directory.stopped(cluster))
+    assert not (tmp_path / "before-1").exists()
+
+
 def test_a_command_that_looks_for_a_run_is_not_taken_for_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     directory = RunDirectory(tmp_path)
     with (tmp_path / LOCK_NAME).open("wb") as probe:

@@ -197,7 +197,8 @@ async def test_many_changes_may_hide_a_lost_counter(checked: Checked, monkeypatc
         return answer
 
     monkeypatch.setattr("outlive.replica.difference._WEIGHED_MAX", 1)
-    monkeypatch.setattr(checked.shop, "empty", lambda: (Shop.empty(checked.shop), checked.shop.state.update(cached=1)))
+    empty = checked.shop.empty
+    monkeypatch.setattr(checked.shop, "empty", lambda: (empty(), checked.shop.state.update(cached=1)))
     monkeypatch.setattr(checked.shop, "execute", execute)
     checked.shop.forgets = ("last_id",)
     assert await checked.report("GET /orders") == DrillReport("unclear", RESTARTS_CHANGE_TOO_MUCH)
@@ -214,6 +215,34 @@ async def test_a_read_whose_answer_varies_still_has_to_get_one_after_a_restart(c
     shop.forgets, shop.clock, shop.answer = ("likes",), itertools.count(), need_likes
     report = await checked.report()
     assert (report.result, str(report.difference)) == ("failed", "GET /orders, its answer")
+
+
+async def test_what_is_forgotten_shows_though_each_restore_makes_up_another_value(checked: Checked) -> None:
+    shop, made_up = checked.shop, itertools.count(100)
+
+    async def fill_in(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("PUT"):
+            shop.state["likes"] = next(made_up)
+        await shop.serve(request, writer)
+
+    shop.forgets, shop.answer = ("likes",), fill_in
+    assert str((await checked.report()).difference) == "GET /orders/2, its answer"
+
+
+async def test_probes_wait_for_a_service_that_loads_after_its_restore(checked: Checked) -> None:
+    shop, loading = checked.shop, list[None]()
+
+    async def load(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("PUT"):
+            loading[:] = [None] * 10
+        if request.line.startswith("GET /orders") and loading:
+            loading.pop()
+            writer.write(http(b"", 503))
+        else:
+            await shop.serve(request, writer)
+
+    shop.forgets, shop.answer = ("likes",), load
+    assert str((await checked.report()).difference) == "GET /orders/2, its answer"
 
 
 async def test_lost_items_are_named_before_a_changed_count(checked: Checked) -> None:

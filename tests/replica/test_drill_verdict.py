@@ -503,3 +503,18 @@ def test_a_comparison_that_was_cut_short_says_so(monkeypatch: pytest.MonkeyPatch
 def test_a_change_is_not_counted_as_like_a_loss() -> None:
     places = [Difference(f"/items/{number}/tags", "", "", "" if number else "one") for number in range(3)]
     assert what_happens(places) == "loses entries of /items/0/tags; changes /items/1/tags and at least 1 like it"
+
+
+async def test_a_dying_stand_in_stops_no_writes(drilled: Drilled, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An empty new worker may have given it."""
+    service, ended_in = drilled.service, list[int]()
+
+    async def lose_worker(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("GET") and service.notes == ALL and not ended_in:
+            service.notes = []
+            ended_in.append(len(drilled.process.lives))
+        await service.serve(request, writer)
+
+    service.answer = lose_worker
+    monkeypatch.setattr(drilled.process, "is_dying", lambda: len(drilled.process.lives) in ended_in)
+    assert (await drilled.report(ALL)).result == "failed"

@@ -1,11 +1,14 @@
 """What copies are still held to where commands are excused."""
 
+from pathlib import Path
+
 from tests.replica.crowd import Crowd
-from tests.replica.three import ONE, THREE, TWO, answer
+from tests.replica.parts import until
+from tests.replica.three import ONE, THREE, TWO, Three, answer
 
 from outlive.replica.answers import DIGEST_BYTES, NOT_EXECUTED, matching_count
 from outlive.replica.excuses import Excuses
-from outlive.replica.notes import FOR_EVER
+from outlive.replica.notes import FOR_EVER, Resume
 
 
 def test_only_the_status_counts_where_commands_are_excused() -> None:
@@ -45,3 +48,23 @@ def test_a_copy_that_passes_an_agreed_command_by_is_wrong() -> None:
             copy.give(NOT_EXECUTED)
         crowd.pass_time()
         assert [(copy.agreement.has_answer(1), len(copy.troubles)) for copy in crowd.copies.values()] == [(True, 1)] * 3
+
+
+async def test_an_answer_may_have_changed_if_peers_tell_only_its_status_before_the_note_comes(tmp_path: Path) -> None:
+    three = Three(tmp_path, 1)
+    behind = three.views.pop(THREE)
+    for me in (ONE, TWO):
+        three.answer(me, 1, b"id 7")
+    await until(lambda: three.views[ONE].agreement.agreed == 1)
+    three.orderings[THREE].heard = 1
+    for me in (ONE, TWO):
+        three.views[me].disown(1, b"POST / HTTP/1.1", "the body")
+    await until(lambda: all(1 in view.agreement.excuses for view in three.views.values()))
+    three.views[THREE] = behind
+    three.answer(THREE, 1, b"id 8")
+    await until(lambda: behind.may_answer(1))
+    assert behind.may_have_changed(1)
+    assert not behind.rulings.halting
+    three.orderings[THREE].heard = 99
+    three.views[ONE].rulings.tell(Resume(1))
+    await until(lambda: not behind.may_have_changed(1))

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -35,6 +36,17 @@ print("here", flush=True)
 time.sleep(1000)
 """
 """Overwrites its environment, as servers do for a title in the list of processes."""
+
+HEADLESS = """
+import ctypes, threading, time
+def go_on():
+    while open("/proc/self/stat").read().rpartition(")")[2].split()[0] != "Z":
+        time.sleep(0.01)
+    print("here", flush=True)
+    time.sleep(1000)
+threading.Thread(target=go_on).start()
+ctypes.CDLL(None).pthread_exit(None)
+"""
 
 ORPHANS = """
 import os, time
@@ -90,6 +102,41 @@ def test_one_in_a_control_group_below_is_found_too(tmp_path: Path) -> None:
         finally:
             some.kill()
     below.rmdir()
+
+
+def test_a_long_list_of_members_is_read_whole(some: Processes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(processes, "_LIST_BYTES", 4)
+    with start(some):
+        try:
+            assert len([*filter(psutil.pid_exists, some.pids())]) == 3
+        finally:
+            some.kill()
+
+
+def test_one_whose_first_thread_has_ended_is_killed_too(some: Processes) -> None:
+    with start(some, HEADLESS, 1) as started:
+        try:
+            some.kill()
+            assert started.wait(20) < 0
+        finally:
+            started.kill()
+
+
+def test_one_that_is_woken_before_it_was_seen_to_stand_is_stopped_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    family, stands, wakings = Family(f"woken-{os.getpid()}"), processes._stands, [signal.SIGCONT]
+
+    def stands_once_woken(pid: int) -> bool:
+        if wakings:
+            os.kill(pid, wakings.pop())
+        return stands(pid)
+
+    monkeypatch.setattr(processes, "_stands", stands_once_woken)
+    with start(family, TITLED, 1) as started:
+        try:
+            with family.stopped():
+                assert psutil.Process(started.pid).status() == psutil.STATUS_STOPPED
+        finally:
+            started.kill()
 
 
 def test_one_without_an_environment_is_found_too(some: Processes) -> None:

@@ -107,3 +107,15 @@ async def test_damage_may_show_at_an_earlier_refusal_after_the_restart() -> None
     mark = copy.majority.wrong.at
     await copy.close()
     assert mark == 1
+
+
+async def test_one_timer_tries_again_however_often_the_disk_has_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(wrong_mark, "replace_file", no_room)
+    mark = WrongMark(tmp_path)
+    mark.set(2)
+    first = mark._retry
+    mark.set(3)
+    assert first is not None
+    assert first.cancelled()

@@ -96,7 +96,7 @@ class Child:
         finally:
             self._signal(signal.SIGKILL)
             # A sidecar that was killed may have left some, which the next one would have ended.
-            await asyncio.to_thread(processes_of(self._config.with_name("data")).kill)
+            await asyncio.to_thread(processes_of(self._config.with_name("data"), adopts=False).kill)
             os.close(pipe)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LAST_WORDS_SECONDS_MAX):

@@ -42,7 +42,7 @@ from outlive.protocols.problems import problem
 from outlive.protocols.requests import Request
 from outlive.replica.desk import request_id_of
 from outlive.replica.halts import Ruling
-from outlive.replica.letters import LACKS_STATE_HINT, OMISSION_HINT, Letter, is_halt, letter
+from outlive.replica.letters import LACKS_STATE_HINT, OMISSION_HINT, Letter, is_halt, is_set_aside, letter
 from outlive.replica.notes import Note, Resume, SetAside
 from outlive.replica.sessions import WINDOW_EXPIRED
 from outlive.replica.wiring import Copy
@@ -209,13 +209,15 @@ class DeadLetters:
         is refused with all other writes      stays
         is not ordered, or not in time        stays
         repeats one whose answer is gone      stays
+
+        If it repeats one that was not executed and has no letter, it is sent again under a new key.
         """
         if kept.index == self._awaits_operator:
             return _UNDECIDED if self._rulings.fatal is None else _ENDS_LATER
         if not kept.method:
             return _EXECUTED
         reply = await self._submit(kept, kept.index)
-        while reply.replayed and self._is_halted(reply):  # that key would get the same refusal for ever
+        while reply.replayed and self._is_dead_end(reply):
             reply = await self._submit(kept, reply.index)
         if self._is_halted(reply) and (halt := self._applier.sessions.halt) is not None:
             # Not the halt's own hint, which tells clients to retry.
@@ -225,7 +227,7 @@ class DeadLetters:
             return problem(503, "not_deterministic", f"All writes are refused. {halt.why}", hint)
         if not reply.index or reply.outcome is WINDOW_EXPIRED:
             return reply.outcome
-        set_aside = self._rulings.of(reply.index) is not None
+        set_aside = self._is_set_aside(reply)
         if set_aside and not self._has_letter(reply):
             return reply.outcome
         dropped = await self._order(Resume(kept.index, force=False), self._still_kept(kept))
@@ -236,6 +238,15 @@ class DeadLetters:
         status, head, body = reply.outcome.status, reply.outcome.head.decode("latin-1"), reply.outcome.body
         log.info("dead letter retried", letter=kept.index, index=reply.index, status=status)
         return _json({"index": reply.index, "status": status, "head": head, "body": body, "dropped": dropped})
+
+    def _is_dead_end(self, reply: Reply) -> bool:
+        """Say whether that key would get the same refusal for ever, and no other letter holds the request."""
+        return self._is_halted(reply) or (self._is_set_aside(reply) and not self._has_letter(reply))
+
+    def _is_set_aside(self, reply: Reply) -> bool:
+        """A ruling from before this copy's snapshot shows only in the stored answer."""
+        was_executed = self._applier.majority.agreement.has_answer(reply.index)
+        return self._rulings.of(reply.index) is not None or (is_set_aside(reply.outcome) and not was_executed)
 
     def _has_letter(self, reply: Reply) -> bool:
         """Say whether a retry that was set aside has a letter of its own, or gets one when this copy is rebuilt."""
@@ -252,10 +263,11 @@ class DeadLetters:
         """Have the request executed, once only. Its key lets us ask again while copies are rebuilt because of it."""
         key = _key_for(refused_at)
         deadline = self._loop.time() + limits.LETTER_SECONDS_MAX
-        reply = await self._submit_once(kept, key, deadline)
-        while reply.outcome.status in _IN_A_MOMENT and not reply.index and self._loop.time() < deadline:
-            if self._applier.sessions.halt is not None:
-                break  # all writes are refused
+        reply, may_be_ordered = await self._submit_once(kept, key, deadline), False
+        while reply.outcome.status in _IN_A_MOMENT and not reply.index and self._applier.sessions.halt is None:
+            if self._loop.time() >= deadline:  # a 503 would say that it was not executed
+                return Reply(_RETRY_UNKNOWN, 0) if may_be_ordered and reply.outcome.status == 503 else reply
+            may_be_ordered |= reply.outcome.status != 503
             await asyncio.sleep(limits.SWEEP_SECONDS)
             reply = await self._submit_once(kept, key, deadline)
         return reply
@@ -400,6 +412,9 @@ _WOULD_UNDO = problem(
     "The request was answered, and a drop undoes it at all copies",
     "mend the service and run it with --keep-log, or replace this replica if the service ends only here; to undo the"
     " request, drop it with --force (?force=true)",
+)
+_RETRY_UNKNOWN = problem(
+    504, "outcome_unknown", "It is not known whether the retry was executed", "retry it again: it is executed only once"
 )
 _CHANGED = problem(
     409,

@@ -39,7 +39,7 @@ SETTINGS, REPORT = "stand-in.toml", "report.json"
 STARTS = "starts"
 """In a cross-check, this file grows by a byte at each start of the service. The run tells its user how far it is."""
 _IN_A_HOOK = r"(?<![\d./-])|:-|/dev/tcp/[^/\s]+/"
-"""A port that is missed there would put an old state into the living copy. So only parts of names and numbers stay."""
+"""A missed port would put an old state into the living copy. So it stays only after a digit, `.`, `/` or `-`."""
 _BEFORE_A_PORT = "|".join(
     (
         r"(?:localhost|127\.\d+\.\d+\.\d+|0\.0\.0\.0|\[::1?\]|HOST\}?|(?<![\w.\]-])(?<!\w\")):",  # this machine

@@ -124,7 +124,7 @@ class RunDirectory:
         """Become the one supervisor of this directory; raises IdentityRefused naming the pid of a living one."""
         try:
             self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
-            for data in matching(self.path, "r*/data"):
+            for data in () if self.is_held() else matching(self.path, "r*/data"):
                 drop_ballast(data)  # a full disk must have room for what is written here, too
             lock = (self.path / LOCK_NAME).open("a+b")
         except OSError as error:
@@ -278,11 +278,11 @@ class RunDirectory:
 
     def copy_logs(self, cluster: ClusterInfo, replicas: list[Stopped]) -> Path:
         """Return a new data directory with the same logs."""
-        to = unused(self.path, "before")
+        left_at = max(replica.known()[0] for replica in replicas)  # new writes may take the place of mere votes
+        to = unused(self.path, "before")  # only now, or a damaged log would leave half of one at each start
         try:
             for replica in (replica for replica in replicas if exists(replica.directory)):
                 shutil.copytree(replica.directory, to / replica.directory.relative_to(self.path))
-            left_at = max(replica.known()[0] for replica in replicas)  # new writes may take the place of mere votes
             RunDirectory(to).remember(msgspec.structs.replace(cluster, left_at=left_at))
             for path in (*walk(to), to, self.path):  # the originals are about to go
                 fsync_path(path)

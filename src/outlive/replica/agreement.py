@@ -173,6 +173,7 @@ class Agreement:
         """The service stands at `index`, as a snapshot has it, and executes again what comes after."""
         self.executed, self._differs_at, self.scanning = index, 0, None
         self.omissions.restart(index)
+        self.excuses.restart(index)
         if index > self.agreed:
             self._skip(index)  # no snapshot is kept before a majority stands behind it
         elif index < self._ledger.first - 1:
@@ -524,6 +525,7 @@ class Agreement:
         """Take the digests that follow as agreed, and hold all copies to them."""
         first = self.agreed + 1
         self.agreed += len(digests) // DIGEST_BYTES
+        self.excuses.hear(first, digests)
         digests = self.excuses.binding(first, digests)
         own = self._ledger.run(first, self.agreed)
         if self.in_contract_state and (unheard := first_unheard_error(own, digests)) is not None:

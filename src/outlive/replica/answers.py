@@ -378,6 +378,14 @@ def excused(digests: bytes, *, lost: bool) -> bytes:
     return b"".join(_excused(digest, lost=lost) for digest in each)
 
 
+def excused_successes(digests: bytes) -> list[int]:
+    """Return where among the digests a success has only its status left."""
+    if _ONLY_STATUS not in digests:
+        return []  # as nearly always, and this is asked for each answer
+    each = (digests[start : start + DIGEST_BYTES] for start in range(0, len(digests), DIGEST_BYTES))
+    return [at for at, digest in enumerate(each) if 200 <= status_of(digest) < 400 and digest.endswith(_ONLY_STATUS)]
+
+
 def _excused(digest: bytes, *, lost: bool) -> bytes:
     if broke_off(digest) and not lost:
         return digest  # or it would count in one form in a retrial, and in another in the replays after that

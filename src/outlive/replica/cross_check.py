@@ -288,7 +288,7 @@ class _Check(NamedTuple):
     ) -> Difference | None:
         """Return an answer that restarts change, or else a place in the export.
 
-        What tells the time differs too, but not in the same way twice.
+        What tells the time differs too, but two replays without a restart don't tell the same time.
         """
         stand_in, start, end, log, _ = self
         replay = functools.partial(stand_in.carry_on, start, log, end, straight.left_out, restarts=restarts)
@@ -346,14 +346,14 @@ class _Check(NamedTuple):
         return place and msgspec.structs.replace(place, cause=STORED_OTHERWISE)
 
     def _other_answers(self, straight: Replay, restarted: Replay, probes: Sequence[bytes]) -> dict[object, Difference]:
-        """Return the requests that a restart changes, each by both of its answers."""
+        """Return the requests that a restart changes, each with its answer where there is none."""
         stand_in, found = self.stand_in, dict[object, Difference]()
         for index, place in stand_in.misanswered(restarted, straight.outcomes, self.log).items():
-            found[index, stand_in.digests(straight.outcomes[index], restarted.outcomes[index])] = place
+            found[index, stand_in.digests(straight.outcomes[index], restarted.outcomes[index])[0]] = place
         samples = {sample.head for sample in self.end.manifest.samples}
         for head, expected, got in zip(probes, straight.probed, restarted.probed, strict=False):
             if got and expected != got and (expected or got == UNANSWERED):  # no probe follows that one
-                found[head, expected, got] = place_of(head, is_sample=head in samples)
+                found[head, expected] = place_of(head, is_sample=head in samples)
         return found
 
 

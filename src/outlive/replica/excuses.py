@@ -8,7 +8,7 @@ now, the operator has to accept it as *lost*, and a success no longer counts eit
 `rulings` reads from the log what is excused, so nothing here is on disk.
 """
 
-from outlive.replica.answers import DIGEST_BYTES, excused
+from outlive.replica.answers import DIGEST_BYTES, excused, excused_successes
 from outlive.types import Index
 
 
@@ -18,10 +18,21 @@ class Excuses:
     def __init__(self) -> None:
         self._spans: set[tuple[Index, Index, bool]] = set()
         """First and last command, and whether they are lost."""
+        self.unread: set[Index] = set()
+        """Successes that a peer told as excused, by a note that this replica has not read yet."""
 
     def add(self, first: Index, last: Index, *, lost: bool) -> None:
         """Excuse the commands from `first` to `last`."""
         self._spans.add((first, last, lost))
+        self.unread = {index for index in self.unread if not first <= index <= last}
+
+    def hear(self, first: Index, agreed: bytes) -> None:
+        """Take note of what is excused among the agreed digests from `first` on. They may come before the log does."""
+        self.unread.update(first + at for at in excused_successes(agreed) if first + at not in self)
+
+    def restart(self, index: Index) -> None:
+        """The service starts from a snapshot at `index`, so the notes up to there may never be read."""
+        self.unread = {unread for unread in self.unread if unread > index}
 
     def __contains__(self, index: Index) -> bool:
         return any(first <= index <= last for first, last, _ in self._spans)

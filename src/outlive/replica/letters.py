@@ -107,6 +107,11 @@ def is_halt(outcome: Outcome) -> bool:
     return outcome.status == 503 and b'"not_deterministic"' in outcome.body
 
 
+def is_set_aside(outcome: Outcome) -> bool:
+    """The same for the refusal of a single command."""
+    return outcome.status == 502 and b'"set_aside"' in outcome.body
+
+
 def blames_snapshot(why: str) -> bool:
     """Say whether the reason for a halt points at state that snapshots lack, be it found by answers or by a drill."""
     return AFTER_A_RESTORE in why or MISSING_STATE in why

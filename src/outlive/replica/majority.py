@@ -418,9 +418,9 @@ class Majority:
     def may_have_changed(self, index: Index) -> bool:
         """Say whether this copy's answer to a command may not be the first one, and an operator has yet to decide."""
         halts, agreement = self.rulings.halts, self.agreement
-        if not (halts and halts.may_differ_at(index)):  # first, since this is asked for each answer
-            return False
-        return index in agreement.excuses and not agreement.was_not_executed(index)
+        if halts and halts.may_differ_at(index) and index in agreement.excuses:
+            return not agreement.was_not_executed(index)
+        return index in agreement.excuses.unread
 
     def _compared_at(self, index: Index) -> Index:
         """Return the note that ends the retrials in which a command lies; its own index if there is none."""

@@ -35,7 +35,8 @@ MARK = "OUTLIVE_SERVICE"
 """Names the service in the environment of its processes."""
 _RLIMIT_LOCKS = 10
 """How many files a process may lock: ignored since Linux 2.4.25, see getrlimit(2)."""
-_LIST_BYTES = 1024 * 1024
+_LIST_BYTES = 2048
+"""Of the members that are read at once. The kernel gives no more than a page, so this has to be less."""
 _EVENTS_BYTES = 256
 _PR_SET_CHILD_SUBREAPER = 36
 _LIBC = ctypes.CDLL(None, use_errno=True)
@@ -76,10 +77,11 @@ class Processes(Protocol):
         ...
 
 
-def processes_of(home: Path) -> Processes:
+def processes_of(home: Path, *, adopts: bool = True) -> Processes:
     """Return the processes of the service whose sidecar keeps its data in `home`.
 
     A container may have the same path for other data, and its processes can be seen from the host.
+    Whoever only kills them `adopts` no orphans: it would never ask how they have ended.
     """
     where = os.readlink("/proc/self/ns/pid") + os.path.realpath(home)
     name = f"outlive-{blake2b(os.fsencode(where), digest_size=8).hexdigest()}"
@@ -87,7 +89,7 @@ def processes_of(home: Path) -> Processes:
     if parent is not None:
         with contextlib.suppress(OSError):  # it is not ours to write to
             return ControlGroup(parent / name)
-    return Family(name)
+    return Family(name, adopts=adopts)
 
 
 def kill_leftovers(home: Path) -> None:
@@ -95,7 +97,7 @@ def kill_leftovers(home: Path) -> None:
 
     It would go on writing to the directories of the next one.
     """
-    processes = processes_of(home)
+    processes = processes_of(home, adopts=False)
     processes.kill()
     Family(processes.name, adopts=False).kill()
 
@@ -135,7 +137,9 @@ class ControlGroup:
 
     def pids(self) -> list[int]:
         """Return the members, also those of groups that the service has made below its own."""
-        members = os.pread(self._members, _LIST_BYTES, 0)
+        members = piece = os.pread(self._members, _LIST_BYTES, 0)
+        while len(piece) == _LIST_BYTES:
+            members += (piece := os.pread(self._members, _LIST_BYTES, len(members)))
         if b"nr_descendants 0\n" not in os.pread(self._counts, _EVENTS_BYTES, 0):
             for below, _, _ in itertools.islice(os.walk(self._group), 1, None):
                 with contextlib.suppress(OSError):  # it has just been removed, or holds only threads
@@ -243,8 +247,8 @@ class Family:
     def _is_marked(self, pid: int) -> bool:
         try:
             if _has_limit(pid, self._limit):
-                # The dead keep their limits until somebody has asked how they ended.
-                return _state(Path(f"/proc/{pid}/stat").read_bytes()) != b"Z"
+                # The dead keep their limits until somebody has asked how they ended. The first thread may end alone.
+                return any(_state(status) not in b"ZX" for status in _of_threads(pid, "stat"))
             return self._mark in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
         except OSError:  # it is gone, or somebody else's
             return False
@@ -289,8 +293,9 @@ def _stop(pid: int, stopped: list[int]) -> None:
     with contextlib.suppress(ProcessLookupError):
         os.kill(pid, signal.SIGSTOP)
         stopped.append(pid)
-    while not _stands(pid):
-        time.sleep(0)
+        while not _stands(pid):
+            time.sleep(0)
+            os.kill(pid, signal.SIGSTOP)  # the end of a pause may have woken it, and we would wait for ever
     for child in _children(pid):
         _stop(child, stopped)
 

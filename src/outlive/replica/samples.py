@@ -171,7 +171,8 @@ class Samples:
         for head, expected in snapshot.manifest.samples:
             if not self._may_ask(head):
                 continue
-            status, digest = self._ask_once_loaded(read_bytes(head, snapshot.index, b""), loaded_by)
+            request = read_bytes(head, snapshot.index, b"")
+            status, digest = self._ask_once_loaded(request, limits.STATE_SILENCE_SECONDS_MAX, loaded_by)
             digest = digest[: len(expected)]  # an older snapshot has no hash of the type
             if status not in _TURNED_AWAY and (status, _exact(digest)) != (200, _exact(expected)):
                 reordered = status == 200 and digest[HASH_BYTES:] == expected[HASH_BYTES:]
@@ -181,26 +182,27 @@ class Samples:
                     return place
         return None
 
-    def _ask_once_loaded(self, request: bytes, loaded_by: float) -> tuple[int, bytes]:
-        """A service that has just started may say 503. If that counted, its version would be in doubt for good."""
+    def _ask_once_loaded(self, request: bytes, seconds: float, loaded_by: float) -> tuple[int, bytes]:
+        """A service that has just started may say 503. That tells nothing of its state yet."""
         while True:
-            status, digest = self._ask(request, limits.STATE_SILENCE_SECONDS_MAX)
+            status, digest = self._ask(request, seconds)
             if status != 503 or time.monotonic() > loaded_by:
                 return status, digest
             time.sleep(limits.SWEEP_SECONDS)
 
     def probe(self, heads: Sequence[bytes], index: Index, seconds: float) -> list[Probed | None]:
         """Return the answers to reads, up to the first that is UNANSWERED: that may have ended the service. Blocks."""
-        answers = []
+        answers, loaded_by = [], time.monotonic() + limits.WARM_UP_SECONDS
         for head in heads:
-            answers.append(self._steady_answer(read_bytes(head, index, b""), seconds) if self._may_ask(head) else None)
+            request = read_bytes(head, index, b"")
+            answers.append(self._steady_answer(request, seconds, loaded_by) if self._may_ask(head) else None)
             if answers[-1] == UNANSWERED:
                 break
         return answers
 
-    def _steady_answer(self, request: bytes, seconds: float) -> Probed | None:
+    def _steady_answer(self, request: bytes, seconds: float, loaded_by: float) -> Probed | None:
         """Return None if the answer varies, or tells nothing of the state."""
-        status, digest = first = self._ask(request, seconds)
+        status, digest = first = self._ask_once_loaded(request, seconds, loaded_by)
         if status and status in _NOT_UP + TRY_LATER:
             return None
         steady = status != 200 or all(self._ask(request, seconds) == first for _ in range(2))

@@ -298,7 +298,7 @@ class StandIn:
             await self._arrival(end, applier, recovery, restorer, running)
             outcomes = errors | applier.sessions.outcomes()  # now, for a read may end the service
             apart = SnapshotStore(room / "end", last.manifest.cluster)  # `store` would drop it for those of restarts
-            state = await asyncio.to_thread(take_state, self._driver, apart, start or last)
+            state = await self._take_state(apart, start or last)
             misread = await self._samples.wrong_read(last, self._service.is_dying)
             told = await _told_index(recovery.starter) if is_contract else None
             seconds = RESTARTED_PROBE_SECONDS_MAX if restarts else PROBE_SECONDS_MAX
@@ -310,10 +310,19 @@ class StandIn:
             majority.close()  # or its timers would go on writing, also while the process ends
             await asyncio.gather(lane.close(), pool.close())
 
+    async def _take_state(
+        self, store: SnapshotStore, like: Snapshot, facts: Facts | None = None, table: Iterable[bytes] = ()
+    ) -> Snapshot:
+        """As `take_state`. What a dying service gave may be an empty new worker's, and would have all writes stop."""
+        state = await asyncio.to_thread(take_state, self._driver, store, like, facts, table)
+        if self._service.is_dying():
+            raise Misbehaviour("a second copy of the service has ended while it gave out its state")
+        return state
+
     async def _restart(self, store: SnapshotStore, applier: Applier, starter: Starter, like: Snapshot) -> None:
         """Take a snapshot where the service stands, and return once that service is given up."""
         stretch = applier.stretch
-        await asyncio.to_thread(take_state, self._driver, store, like, applier.facts(), applier.sessions.dump())
+        await self._take_state(store, like, applier.facts(), applier.sessions.dump())
         self._service.reset_backoff()  # this is no crash, and ever longer pauses would use up the time of the check
         self.on_start()
         starter.begin_again()

@@ -53,6 +53,7 @@ class WrongMark:
         """The first command after which the copy may differ; 0 if there is none."""
         self._kept = self.at if exists(self._file) else None
         """What the file says. Even `clear` creates it, so that a disk without a free inode can still take a mark."""
+        self._retry: asyncio.TimerHandle | None = None
 
     def set(self, index: Index) -> None:
         """Move the mark to this command, unless it stands at an earlier one."""
@@ -72,7 +73,9 @@ class WrongMark:
             self._kept = self.at
         except OSError as error:
             log.error("that this copy differs can't be kept", file=str(self._file), why=error.strerror)
-            asyncio.get_running_loop().call_later(limits.REPROPOSE_SECONDS, self._keep)
+            if self._retry is not None:
+                self._retry.cancel()  # or each call would start a chain of its own
+            self._retry = asyncio.get_running_loop().call_later(limits.REPROPOSE_SECONDS, self._keep)
             if self.at:
                 with contextlib.suppress(OSError):  # an empty file needs no room, and a full disk may end the sidecar
                     self._file.write_bytes(b"")
