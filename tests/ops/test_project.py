@@ -279,6 +279,19 @@ def test_nor_is_what_follows_an_odd_host(url: str) -> None:
     assert moved(f"{url} @/app/flags", Path("/app"), "/PLACE") == f"{url} @/PLACE/flags"
 
 
+def test_the_url_of_a_socket_may_have_a_password() -> None:
+    assert moved("redis+unix://u:p@/app/redis.sock", Path("/app"), "/PLACE") == "redis+unix://u:p@/PLACE/redis.sock"
+
+
+@pytest.mark.parametrize("prefix", ["usr/local", "user"])
+def test_a_package_may_be_installed_beside_the_system_python(project: Path, prefix: str) -> None:
+    write(project.parent, "usr/bin/python3", pth := f"{prefix}/lib/python3.11/dist-packages/shop.pth")
+    (project.parent / "usr/bin/python3").chmod(0o755)
+    (project.parent / pth).write_text(f"{project}/src\n")
+    variables = {"PATH": f"{project.parent}/usr/bin", "PYTHONUSERBASE": f"{project.parent}/user"}
+    assert Project(project, large=False).variables(variables, "PLACE", "python3")["PYTHONPATH"] == "PLACE/src"
+
+
 def test_a_second_link_to_the_replicated_files_leads_to_the_working_copy(tmp_path: Path) -> None:
     root, volume = tmp_path / "release", tmp_path / "volume"
     (volume / "uploads").mkdir(parents=True)

@@ -97,6 +97,22 @@ async def test_who_lives_is_known_when_descriptors_have_run_out() -> None:
         assert lives.any_dying()
 
 
+async def test_a_start_script_may_become_its_last_command() -> None:
+    """`server & seed; exec worker` would be started again for ever."""
+    pipe = asyncio.subprocess.PIPE
+    process = await asyncio.create_subprocess_exec("sh", "-c", "echo; read _; exec cat", stdin=pipe, stdout=pipe)
+    assert process.stdin is not None
+    assert process.stdout is not None
+    await process.stdout.readline()
+    lives = Lives()
+    lives.add(process.pid)
+    lives.settle()
+    process.stdin.write(b"\nby cat\n")
+    assert (await process.stdout.readline(), lives.any_dying()) == (b"by cat\n", False)
+    await process.communicate(b"")
+    assert lives.any_dying()
+
+
 async def test_a_process_that_becomes_another_program_has_ended() -> None:
     """It keeps its number, and the kernel tells nobody."""
     process = await start("import os, sys; input(); os.execv(sys.executable, [sys.executable, '-c', 'input()'])")

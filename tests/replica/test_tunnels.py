@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import struct
+import time
 from collections.abc import AsyncIterator
 from typing import cast
 
@@ -184,3 +185,16 @@ async def test_those_that_are_opening_take_room_and_are_dropped_at_the_end(
     await tunnels.close()
     await until(lambda: len(tunnels) == 0)
     assert answers == []
+
+
+async def test_a_head_that_comes_with_the_deadline_opens_nothing(tunnels: Tunnels, service: TinyService) -> None:
+    """The refusal would be sent as if it were that head."""
+
+    async def stall(_: Request, writer: asyncio.StreamWriter) -> None:
+        writer.write(SWITCH)
+        while time.monotonic() < over_at:
+            time.sleep(0.01)  # noqa: ASYNC251 - the loop has to stall
+
+    service.answer, over_at = stall, time.monotonic() + 0.6
+    outcome, upgrade = await ask(tunnels, 0.5)
+    assert (outcome, upgrade) == (READ_TIMEOUT, None)

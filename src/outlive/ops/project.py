@@ -44,7 +44,7 @@ ABSOLUTE = re.compile(PATH_START + r"(?<!})/[\w.-]+(?:/+[\w.-]+)*")
 ODD_ABSOLUTE = re.compile(PATH_START + r"(?<!})(?:/[^/:;=\n'\"]*[^/:;=\s'\"])+")
 """With spaces and signs in its names. It may run on into the next word, so it can't replace the one above."""
 CLIMBING = re.compile(r"(?:(?<![\w./}-])|(?<=:///))\.\.(?=/)(?:/+[^\s/:;,?&|<>'\"]+)*")
-EXPANDED = r"""(?:\$\w+|\w}|\))["']?|~|://[^\s/]*[@\]]|(?:postgres|mysql)[\w+]*://"""
+EXPANDED = r"""(?:\$\w+|\w}|\))["']?|~|(?<!unix)(?<!socket)://[^\s/]*[@\]]|(?:postgres|mysql)[\w+]*://"""
 """The end of a placeholder, of what a shell expands, or of a URL's host. A slash after that starts no path here."""
 NOT_COMPARED = re.compile(r"(?:^|/)(?:\.[^/]*/|(?:[^/]+~|#[^/]+#|\.#[^/]+|\.[^/]+\.sw[o-p]|\.DS_Store)$)")
 """Found in the name of what lies in a hidden directory, and of an editor's backup, lock or swap file."""
@@ -188,6 +188,8 @@ class Project:
         words = (*command, *re.split(r"[\s;&'\"]+", " ".join(command)), "python3")
         programs = (shutil.which(name, path=variables.get("PATH")) for name in dict.fromkeys(words))
         environments += [Path(found).absolute().parent.parent for found in programs if found]
+        environments += [one / "local" for one in environments]  # where Debian's pip installs
+        environments.append(Path(variables.get("PYTHONUSERBASE") or Path.home() / ".local"))  # `pip install --user`
         readable = (one for one in environments if os.access(one, os.R_OK))  # for ./server it is the project's parent
         paths = dict.fromkeys(_without_link(path, self.root) for one in readable for path in _editable(one))
         return [path for path in paths if Path(path).is_relative_to(self.root)]

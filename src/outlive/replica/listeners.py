@@ -27,6 +27,7 @@ LATE_WORKER_SECONDS = 0.25
 """How often a service is looked at for new workers. One that is younger may be a short job, and waits a look."""
 _NODE_WORKER = "NODE_UNIQUE_ID"
 """In the environment of those that Node's cluster module starts, as pm2 does: the first process listens for them."""
+_SHELLS = frozenset({"sh", "bash", "dash", "ash", "ksh", "zsh", "busybox"})
 _LIBC = ctypes.CDLL(None, use_errno=True)
 _SYS_PIDFD_OPEN = 434
 
@@ -165,9 +166,10 @@ class Lives:
         """Take them as they are now: one that replaces itself by another program, or by its own anew, has ended.
 
         So have they once one of these `sockets` is closed: a server that is started again in a thread is as empty.
+        Only a shell may become another program, as a start script does with its last command.
         """
         self._sockets = {path: socket for path in sockets if (socket := target(path)).startswith("socket:")}
-        self._stacks = {pid: _read_stat(file)[_STACK] for pid, file in self._stat_files.items()}
+        self._stacks = {pid: _read_stat(file)[_STACK] for pid, file in self._stat_files.items() if not _is_shell(pid)}
 
     def any_dying(self) -> bool:
         """Say whether one has ended, or is just about to: its connections close before anybody hears of it."""
@@ -218,6 +220,10 @@ def target(descriptor: str) -> str:
         return os.readlink(descriptor)
     except OSError:  # it is closed
         return ""
+
+
+def _is_shell(pid: int) -> bool:
+    return os.path.basename(target(f"/proc/{pid}/exe")) in _SHELLS
 
 
 def _is_dying(stat: list[bytes]) -> bool:

@@ -178,7 +178,9 @@ class Tunnels:
             async with asyncio.timeout_at(deadline):
                 outcome = await upgrade.ask()
         except TimeoutError:
-            outcome = READ_TIMEOUT
+            upgrade.close()  # even if its head came in the same turn of the loop
+            done(READ_TIMEOUT, None)
+            return
         except BadResponse:
             outcome = BAD_UPSTREAM
         if upgrade.goes_on and not upgrade.lost and outcome is not BAD_UPSTREAM:
