@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 from tests.replica.alone import Copy
-from tests.replica.parts import batch_of, until
+from tests.replica.parts import batch_of, command, until
 from tests.replica.three import ONE, THREE, TWO, Three, causes
 
 from outlive import limits
@@ -15,7 +15,7 @@ from outlive.errors import StorageBroken
 from outlive.replica.notes import NEVER, Report, SetAside, note_command
 from outlive.replica.sessions import SessionTable
 from outlive.replica.suspects import Suspects
-from outlive.types import Ballot, ReplicaId
+from outlive.types import Ballot, Outcome, ReplicaId
 
 
 async def test_a_suspect_that_a_peer_answered_with_503_waits_for_reads(three: Three) -> None:
@@ -334,3 +334,16 @@ async def test_a_copy_waits_a_while_for_the_ruling_that_its_peers_have_gone_by(
         view.suspects.on_news = lambda: asked.append(view.suspects.let_in(1))
         monkeypatch.setattr(limits, "PEER_AWAY_SECONDS", 0.05)
         await until(lambda: any(asked))
+
+
+async def test_a_late_report_does_not_set_aside_what_peers_have_agreed_without_fields(three: Three) -> None:
+    """The copies differ in a field. The third is started anew to ignore it, before its report was ordered."""
+    three.orderings[THREE].propose = lambda batch, while_low=False: False  # type: ignore[method-assign]
+    for me, view in three.views.items():
+        outcome = Outcome(200, b"X-Took: %d\r\n" % me, b"same")
+        view.record(1, command(1), outcome, view.digest_of(outcome), more=False)
+    await until(lambda: len(three.views[ONE].rulings.reported(1)) == 2 and three.views[THREE].suspects._saved)
+    three.noise = ("X-Took",)
+    three.start(THREE, first_life=False)
+    await until(lambda: len(three.views[ONE].rulings.reported(1)) == 3)
+    assert causes(three) == [None] * 3

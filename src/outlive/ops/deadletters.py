@@ -264,9 +264,10 @@ class DeadLetters:
         key = _key_for(refused_at)
         deadline = self._loop.time() + limits.LETTER_SECONDS_MAX
         reply, may_be_ordered = await self._submit_once(kept, key, deadline), False
-        while reply.outcome.status in _IN_A_MOMENT and not reply.index and self._applier.sessions.halt is None:
-            if self._loop.time() >= deadline:  # a 503 would say that it was not executed
-                return Reply(_RETRY_UNKNOWN, 0) if may_be_ordered and reply.outcome.status == 503 else reply
+        while reply.outcome.status in _IN_A_MOMENT and not reply.index:
+            if self._loop.time() >= deadline or self._applier.sessions.halt is not None:
+                is_untrue = may_be_ordered and reply.outcome.status == 503  # that says that it was not executed
+                return Reply(_RETRY_UNKNOWN, 0) if is_untrue else reply
             may_be_ordered |= reply.outcome.status != 503
             await asyncio.sleep(limits.SWEEP_SECONDS)
             reply = await self._submit_once(kept, key, deadline)

@@ -70,6 +70,8 @@ class Failures:
         self._loop = asyncio.get_running_loop()
         self._began_at = 0.0
         """When the present service was started. Work before that kept another process busy."""
+        self._cut_off_before: set[Index] = set()
+        """Commands that are given up, and have had their second try."""
         self._failed: asyncio.Queue[CallFailed] = asyncio.Queue(maxsize=1)
         applier.on_call_failed = self._failed.put_nowait
 
@@ -115,7 +117,7 @@ class Failures:
         any other, and the service ended  suspect                      inquest
         LOST, or one of several           suspect                      tried again on a connection of its own
         CUT_OFF                           suspect                      left out the second time if a 5xx is agreed;
-                                                                       else 502, which differs
+                                                                       tried once more if it is given up; else 502
         UNANSWERED, BROKEN or MALFORMED   answered, see `_outcome_of`  the same, and compared with the agreed one
 
         No command gets ENDLESS: a stream of events in answer to one is SILENT.
@@ -186,13 +188,18 @@ class Failures:
         """Say whether a call that was cut off has to be tried again, since a 502 for it might be agreed.
 
         If no 5xx can be agreed any more, the 502 is recorded. It differs, so the copy is rebuilt anyway.
+        In a retrial a former success may become a 5xx. It gets one more try, or no retrial might ever end.
         """
         agreement, index = self._majority.agreement, self._applier.current_index
+        if agreement.is_given_up(index):
+            return index not in self._cut_off_before
         return index > agreement.agreed or agreement.has_server_error(index)
 
     def _suspect_cut_off(self) -> None:
         """The handler may have succeeded. As a failure it would keep its effect here, and lose it in a replay."""
         agreement, index = self._majority.agreement, self._applier.current_index
+        if agreement.is_given_up(index):
+            self._cut_off_before.add(index)
         if status := agreement.server_errors(index, index).get(index):
             agreement.omissions.note_no_answer(index, status)
             self._reset_penalties()

@@ -28,7 +28,7 @@ import structlog
 from outlive.ordering import Ordering
 from outlive.replica.agreement import Agreement
 from outlive.replica.halts import Halts, Ruling
-from outlive.replica.letters import Letter
+from outlive.replica.letters import Letter, letter
 from outlive.replica.notes import (
     FOR_EVER,
     NEVER,
@@ -111,6 +111,8 @@ class Rulings:
         Notes are judged far ahead of the applier (`_on_note`). But a snapshot must hold just what those up to its own
         index have led to, for `reset` goes on from that. None is taken during a halt (see `checkpoints`).
         """
+        if isinstance(note, SetAside) and self.is_set_aside_note(at):
+            self._renew_letter(note.index, sessions)
         if isinstance(note, Resume):
             if not self.halts.is_in_force_after(at, note.index):  # else the copies still differ, or it was ignored
                 sessions.drop(note.index, for_good=note.for_good)
@@ -124,6 +126,12 @@ class Rulings:
                 sessions.undone[note.replica] = note.index
             else:  # the rest only excuses answers, and a copy that starts from here does not give those again
                 sessions.undone.pop(note.replica, None)
+
+    def _renew_letter(self, index: Index, sessions: SessionTable) -> None:
+        """Older notes about a command may have replaced or dropped its letter. Then nobody could retry it."""
+        kept, command = sessions.letters.get(index), self._ahead.command_at(index)
+        if (kept is None or kept.cause == "alone") and command is not None and not command.is_note:
+            sessions.keep(letter(index, command, "operator"))
 
     def _letter_of(self, at: Index, note: Unrepeatable, time_ms: int) -> Letter:
         if self.halts.is_in_force_after(at, note.index):

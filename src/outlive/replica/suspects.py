@@ -36,6 +36,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
 import structlog
 
 from outlive import limits
@@ -81,8 +82,9 @@ class Suspects:
         self._rulings = rulings
         self._file = file
         self._loop = asyncio.get_running_loop()
-        self._mine = {report.index: report for report in load_reports(file)}
-        """This replica's reports about commands that are not agreed."""
+        self._mine = {one.index: msgspec.structs.replace(one, kind=agreement.kind) for one in load_reports(file)}
+        """This replica's reports about commands that are not agreed. Their `kind` is the present one. Once it differs
+        from the peers', those count without fields, and the reports have to be judged in that way too."""
         self._saved = self._mine
         """Those that are in the file."""
         self._told_at = 0.0
