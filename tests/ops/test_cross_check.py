@@ -330,3 +330,10 @@ def test_a_deploy_is_refused_if_a_log_fails_while_one_is_chosen_for_the_check(
     with pytest.raises(IdentityRefused, match=r"could not be checked.*the log can't be read"):
         cross_check.check_snapshots([replica], "one", RunConfig(), print, drops_log=True)
     assert "leave state out" in notes_on(replica)[0]
+
+
+def test_a_broad_ordered_route_stays_behind_the_one_for_reads(tmp_path: Path) -> None:
+    routes = [RouteConfig("/**", "read", ["GET"]), RouteConfig("/**", "ordered", key_required=True)]
+    last = msgspec.structs.replace(drilled(tmp_path, NOTES), routes=routes)
+    assert cross_check._with_exceptions_of(RunConfig(routes=routes), last).routes == routes
+    assert cross_check._with_exceptions_of(RunConfig(routes=routes[1:]), last).routes == routes[1:]

@@ -404,7 +404,9 @@ def test_a_stand_in_may_name_its_own_address_at_any_host(host: str) -> None:
     assert pattern.sub(b"", f"http://{host}:4001/7".encode()) == b"http:///7"
 
 
-@pytest.mark.parametrize("word", ["localhost:${PORT_OF_APP:-%s}/state", "cat >/dev/tcp/127.0.0.1/%s"])
+@pytest.mark.parametrize(
+    "word", ["localhost:${PORT_OF_APP:-%s}/state", "cat >/dev/tcp/127.0.0.1/%s", "/opt/a_3001/put -p%s"]
+)
 def test_no_hook_of_a_shell_keeps_the_living_port(tmp_path: Path, word: str) -> None:
     hooks = SnapshotConfig(driver="command", capture=["get"], restore=["bash", "-c", word % 3001])
     told = drill.stand_in_config(

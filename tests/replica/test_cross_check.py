@@ -24,7 +24,7 @@ from outlive.replica.cross_check import (
 )
 from outlive.replica.drill_verdict import DrillReport, living_outcomes
 from outlive.replica.misread import KeptMisread, Misread
-from outlive.replica.samples import Samples
+from outlive.replica.samples import Samples, _digest
 from outlive.replica.sessions import SessionTable
 from outlive.storage.manifest import Sample
 from outlive.storage.snapshots import SnapshotStore
@@ -243,6 +243,22 @@ async def test_probes_wait_for_a_service_that_loads_after_its_restore(checked: C
 
     shop.forgets, shop.answer = ("likes",), load
     assert str((await checked.report()).difference) == "GET /orders/2, its answer"
+
+
+async def test_a_sample_that_ends_the_restored_service_is_blamed_itself(checked: Checked) -> None:
+    shop, dying = checked.shop, list[asyncio.Task[None]]()
+
+    async def need_likes(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("GET /best") and not shop.state["likes"]:
+            dying.append(asyncio.create_task(checked.process.kill()))
+        else:
+            await shop.serve(request, writer)
+
+    shop.forgets, shop.answer = ("likes",), need_likes
+    end, digest = checked.snapshot(), _digest(b"null", b"text/plain")
+    samples = tuple(Sample(b"GET %b HTTP/1.1\r\nHost: shop\r\n" % path, digest) for path in (b"/health", b"/best"))
+    end.manifest = msgspec.structs.replace(end.manifest, samples=samples)
+    assert str((await checked.report(end=end)).difference) == "GET /best, its answer"
 
 
 async def test_lost_items_are_named_before_a_changed_count(checked: Checked) -> None:

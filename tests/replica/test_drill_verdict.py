@@ -211,6 +211,25 @@ async def test_a_refusal_has_to_keep_its_status(drilled: Drilled, statuses: list
     assert (await drilled.report(ALL[20:])).result == "parted", "it explains no difference in the state"
 
 
+async def test_an_answer_may_rest_on_a_failure_whose_success_is_forgotten(
+    drilled: Drilled, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The last command tells whether 5 had its effect, and takes that away."""
+    monkeypatch.setattr(limits, "SESSION_BYTES_MAX", 2000)
+
+    async def tell_of_5(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"%d" % END:
+            writer.write(http(b"with 5" if 5 in drilled.service.notes else b"without 5", 200))
+            drilled.service.notes = [*ALL]
+        else:
+            await drilled.service.serve(request, writer)
+
+    sessions = SessionTable()
+    sessions.store(END, command(END), Outcome(200, b"", b"without 5"))
+    drilled.service.answer, drilled.sessions, drilled.errors = tell_of_5, list(sessions.dump()), {5: 503}
+    assert await drilled.report(ALL) == DrillReport("passed")
+
+
 @pytest.mark.parametrize("tenth", [Outcome(500, b"", b""), Outcome(502, b"", b""), broken_off(200)])
 @pytest.mark.parametrize("seen", [b"without 10", b"with 10"])
 async def test_an_answer_may_rest_on_a_failure_that_left_no_trace_in_the_state(

@@ -11,7 +11,7 @@ from outlive.replica.difference import Difference
 from outlive.replica.drill import Stage
 from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.drivers import HttpDriver
-from outlive.replica.misread import KeptMisread, Misread
+from outlive.replica.misread import KeptMisread, Misread, merge
 from outlive.replica.read_back import ReadBack
 from outlive.replica.samples import ANSWER, NO_ANSWER, Samples, place_of
 from outlive.storage.snapshots import SnapshotStore
@@ -75,3 +75,12 @@ async def test_the_state_of_a_dying_service_proves_no_loss(
     doubt = await read_back.check(snapshot, lambda: is_dying)
     assert doubt is not None
     assert (doubt.certain, doubt.unread) == (not is_dying, is_dying)
+
+
+def test_a_merge_loses_none_to_one_that_is_ignored_by_now(tmp_path: Path) -> None:
+    files = [tmp_path / name for name in ("r1", "r2")]
+    for file, read in zip(files, ("GET /orders", "GET /uptime"), strict=True):
+        KeptMisread(file, "one", ()).learn(Misread("one", Difference(read, ANSWER, "")))
+    merge(files)
+    found = (KeptMisread(file, "one", ["GET /uptime"]).found for file in files)
+    assert [one and one.read.where for one in found] == ["GET /orders"] * 2

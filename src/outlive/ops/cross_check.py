@@ -160,10 +160,14 @@ def _has_passed_drill(replica: Stopped, version: str) -> bool:
 
 
 def _with_exceptions_of(run: RunConfig, last: SidecarConfig) -> SidecarConfig:
-    """Add what the user has said since: which places mean nothing, and which GETs are writes and so no probes."""
+    """Go by what the user says now: which places mean nothing, and which further GETs are writes and so no probes.
+
+    The first route that matches wins. So an old one keeps its place, or a broad one would leave no probe at all.
+    """
     snapshot = msgspec.structs.replace(last.snapshot, ignore=run.snapshot.ignore, drill=True)
-    ordered = [route for route in run.routes if route.mode == "ordered"]
-    return msgspec.structs.replace(last, snapshot=snapshot, routes=[*ordered, *last.routes])
+    new = [route for route in run.routes if route.mode == "ordered" and route not in last.routes]
+    old = [route for route in last.routes if route.mode in ("ordered", "pass") or route in run.routes]
+    return msgspec.structs.replace(last, snapshot=snapshot, routes=[*new, *old])
 
 
 def _last_config(replica: Stopped, version: str, run: RunConfig) -> SidecarConfig | None:

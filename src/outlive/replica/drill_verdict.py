@@ -166,8 +166,9 @@ class _Drill(NamedTuple):
         also wrong in the replays without those. Raises Misbehaviour if there is no end of them.
         """
         wrong = compare(replay, self.living, self.log)
+        failed = frozenset(at for at in failed_commands(self.living) if at > self.start.index)
         for _ in range(REPLAYS_MAX):  # without one try of a write, the next may succeed
-            executed = (failed_commands(self.living) & replay.outcomes.keys()) - failed_commands(replay.outcomes)
+            executed = failed - failed_commands(replay.outcomes) - replay.left_out
             if not (wrong and executed):
                 return next(iter(wrong.values()), None)
             replay = await self._replay_without(replay.left_out | executed)

@@ -66,7 +66,7 @@ class KeptMisread:
 
 def merge(files: Sequence[Path]) -> None:
     """Have stopped replicas know all that any of them does. Raises OSError."""
-    known = {one.version: one for file in files for one in _read(file)}
+    known = {(one.version, str(one.read)): one for file in files for one in _read(file)}  # some may be ignored by now
     for file in files if known else ():
         replace_file(file, msgspec.json.encode([*known.values()]))
 

@@ -260,6 +260,7 @@ class StandIn:
 
         Commands in `left_out` are not executed; what comes later in the log may set aside a command before. At each of
         the `restarts`, where batches end, the service is started anew from its export. `probes` are heads of reads.
+        They take the place of the samples: if one of those ended the service, the first probe would get the blame.
         Raises OutliveError if it does not get there.
         """
         room, last, options = self.room(), until or start, self._options
@@ -299,7 +300,7 @@ class StandIn:
             outcomes = errors | applier.sessions.outcomes()  # now, for a read may end the service
             apart = SnapshotStore(room / "end", last.manifest.cluster)  # `store` would drop it for those of restarts
             state = await self._take_state(apart, start or last)
-            misread = await self._samples.wrong_read(last, self._service.is_dying)
+            misread = None if probes else await self._samples.wrong_read(last, self._service.is_dying)
             told = await _told_index(recovery.starter) if is_contract else None
             seconds = RESTARTED_PROBE_SECONDS_MAX if restarts else PROBE_SECONDS_MAX
             probed = await asyncio.to_thread(self._samples.probe, probes, end, seconds)
