@@ -13,10 +13,9 @@ from tests.storage.made import CLUSTER, made
 from tests.storage.spoiling import BALLOT, spoil
 
 from outlive import limits
-from outlive.config import RouteConfig, RunConfig, SnapshotConfig, load_sidecar, route_policy
+from outlive.config import RouteConfig, RunConfig, SnapshotConfig, load_sidecar
 from outlive.consensus.core import Persist
 from outlive.errors import IdentityRefused, StorageBroken
-from outlive.intercept.policy import Mode
 from outlive.ops import compose, cross_check
 from outlive.ops.stand_in import _start_for
 from outlive.ops.version import Stopped
@@ -84,12 +83,20 @@ def test_no_version_is_blamed_for_the_snapshot_of_the_one_before(tmp_path: Path,
     assert warning in note
 
 
+READS, ALL_ORDERED = RouteConfig("/**", "read", ["GET"]), RouteConfig("/**", "ordered", key_required=True)
+
+
 @pytest.mark.parametrize("is_new", [False, True])
-def test_no_probe_goes_to_a_route_that_either_run_orders(tmp_path: Path, is_new: bool) -> None:
-    ordered, other = [RouteConfig("/like", "ordered")], [RouteConfig("/**", "stale", ["GET"])]
-    last = msgspec.structs.replace(drilled(tmp_path, NOTES), routes=other if is_new else ordered)
-    config = cross_check._with_exceptions_of(RunConfig(routes=ordered if is_new else other), last)
-    assert route_policy(config.routes).match(b"GET", b"/like").mode is Mode.ORDERED
+@pytest.mark.parametrize(
+    ("one", "other", "is_probed"),
+    [([RouteConfig("/like", "ordered")], [READS], False), ([READS, ALL_ORDERED], [], True)],
+)
+def test_a_probe_has_to_be_a_read_by_the_routes_of_both_runs(
+    tmp_path: Path, is_new: bool, one: list[RouteConfig], other: list[RouteConfig], is_probed: bool
+) -> None:
+    last, coming = (other, one) if is_new else (one, other)
+    samples = compose.samples(msgspec.structs.replace(drilled(tmp_path, NOTES), routes=last), coming)
+    assert samples._may_ask(b"GET /like HTTP/1.1\r\nHost: notes\r\n") == is_probed
 
 
 def test_a_service_that_keeps_its_own_state_is_not_checked(tmp_path: Path) -> None:
@@ -330,10 +337,3 @@ def test_a_deploy_is_refused_if_a_log_fails_while_one_is_chosen_for_the_check(
     with pytest.raises(IdentityRefused, match=r"could not be checked.*the log can't be read"):
         cross_check.check_snapshots([replica], "one", RunConfig(), print, drops_log=True)
     assert "leave state out" in notes_on(replica)[0]
-
-
-def test_a_broad_ordered_route_stays_behind_the_one_for_reads(tmp_path: Path) -> None:
-    routes = [RouteConfig("/**", "read", ["GET"]), RouteConfig("/**", "ordered", key_required=True)]
-    last = msgspec.structs.replace(drilled(tmp_path, NOTES), routes=routes)
-    assert cross_check._with_exceptions_of(RunConfig(routes=routes), last).routes == routes
-    assert cross_check._with_exceptions_of(RunConfig(routes=routes[1:]), last).routes == routes[1:]

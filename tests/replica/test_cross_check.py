@@ -9,11 +9,12 @@ from pathlib import Path
 import msgspec
 import pytest
 from tests.replica.checked import Checked, Shop
-from tests.replica.parts import Request, command, hang_up, http, raw
+from tests.replica.parts import Request, batch_of, command, hang_up, http, raw
 from tests.storage.made import CLUSTER, made
 
 from outlive import limits
 from outlive.ops.cross_check import unchecked
+from outlive.ordering import Delivered
 from outlive.replica.cross_check import (
     RESTARTS_CHANGE_TOO_MUCH,
     Kind,
@@ -158,6 +159,17 @@ async def test_the_paths_of_writes_that_succeeded_are_read_with_their_login(chec
     paths = (b"/orders", b"/orders/2/like", b"/orders/2")
     assert probes_for(kinds) == [b"GET %b HTTP/1.1\r\nHost: shop\r\nCookie: me\r\n" % path for path in paths]
     assert restarts_for(kinds) == [1, 2, 3]
+
+
+def test_a_command_that_is_in_the_log_twice_is_one_write() -> None:
+    """The restart would come after the last real one, where no forgotten counter shows."""
+    log = [Delivered(index, index, batch_of(command(name))) for index, name in enumerate((1, 2, 2), 1)]
+    assert restarts_for(kinds_of_writes(log, 3, {})) == [1]
+
+
+def test_a_probe_does_not_name_the_method_of_its_write() -> None:
+    write = msgspec.structs.replace(command(1), head=b"POST /a HTTP/1.1\r\nX-HTTP-Method-Override: PUT\r\n")
+    assert probes_for([Kind(write, 0, 0)]) == [b"GET /a HTTP/1.1\r\n"]
 
 
 def test_the_latest_posts_get_the_restarts() -> None:

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import pytest
 from tests.replica.crowd import Crowd
 from tests.replica.parts import until
 from tests.replica.three import ONE, THREE, TWO, Three, answer
@@ -50,7 +51,8 @@ def test_a_copy_that_passes_an_agreed_command_by_is_wrong() -> None:
         assert [(copy.agreement.has_answer(1), len(copy.troubles)) for copy in crowd.copies.values()] == [(True, 1)] * 3
 
 
-async def test_an_answer_may_have_changed_if_peers_tell_only_its_status_before_the_note_comes(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_lost", [False, True])
+async def test_an_answer_may_have_changed_if_peers_know_of_its_excuse(tmp_path: Path, is_lost: bool) -> None:
     three = Three(tmp_path, 1)
     behind = three.views.pop(THREE)
     for me in (ONE, TWO):
@@ -58,7 +60,9 @@ async def test_an_answer_may_have_changed_if_peers_tell_only_its_status_before_t
     await until(lambda: three.views[ONE].agreement.agreed == 1)
     three.orderings[THREE].heard = 1
     for me in (ONE, TWO):
-        three.views[me].disown(1, b"POST / HTTP/1.1", "the body")
+        three.views[me].disown(1, b"POST / HTTP/1.1", "the body", undone=is_lost)
+    if is_lost:
+        three.views[ONE].rulings.tell(Resume(1))
     await until(lambda: all(1 in view.agreement.excuses for view in three.views.values()))
     three.views[THREE] = behind
     three.answer(THREE, 1, b"id 8")

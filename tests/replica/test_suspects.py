@@ -338,7 +338,7 @@ async def test_a_copy_waits_a_while_for_the_ruling_that_its_peers_have_gone_by(
 
 async def test_a_late_report_does_not_set_aside_what_peers_have_agreed_without_fields(three: Three) -> None:
     """The copies differ in a field. The third is started anew to ignore it, before its report was ordered."""
-    three.orderings[THREE].propose = lambda batch, while_low=False: False  # type: ignore[method-assign]
+    three.orderings[THREE].propose = lambda *_, **__: False  # type: ignore[method-assign]
     for me, view in three.views.items():
         outcome = Outcome(200, b"X-Took: %d\r\n" % me, b"same")
         view.record(1, command(1), outcome, view.digest_of(outcome), more=False)

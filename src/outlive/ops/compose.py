@@ -12,7 +12,7 @@ import shlex
 import signal
 import ssl
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -20,7 +20,7 @@ import structlog
 
 from outlive import limits, registry
 from outlive.addresses import is_loopback, join_address, split_address
-from outlive.config import SidecarConfig, child_environment, route_policy
+from outlive.config import RouteConfig, SidecarConfig, child_environment, route_policy
 from outlive.errors import Broken, Misuse, StorageBroken
 from outlive.intercept.connection import Deadlines
 from outlive.intercept.front import Front, FrontOptions, is_read
@@ -343,13 +343,17 @@ def _grace(config: SidecarConfig) -> grace.Grace | None:
     return grace.Grace(Path(config.data_dir) / grace.FILE_NAME, export, how.grace) if how.grace else None
 
 
-def samples(config: SidecarConfig) -> Samples:
-    """Sample reads of the service, by the routes that it has now.
+def samples(config: SidecarConfig, next_routes: Sequence[RouteConfig] = ()) -> Samples:
+    """Sample reads of the service, by the routes that it has now, and by the `next_routes` if there are any.
 
     A `contract` service gets none: one that is given up as too slow could store its index after a later write's.
     """
-    policy, has_samples = route_policy(config.routes), config.state != "contract"
-    return Samples(config.app.address, config.snapshot.ignore, lambda head: has_samples and is_read(policy, head))
+    policies = [route_policy(routes) for routes in (config.routes, next_routes)]
+
+    def may_be_sent(head: bytes) -> bool:
+        return config.state != "contract" and all(is_read(policy, head) for policy in policies)
+
+    return Samples(config.app.address, config.snapshot.ignore, may_be_sent)
 
 
 def _front_url(address: str) -> str:

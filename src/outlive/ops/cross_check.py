@@ -14,7 +14,7 @@ from pathlib import Path
 
 import msgspec
 
-from outlive.config import RunConfig, SidecarConfig, load_sidecar
+from outlive.config import RouteConfig, RunConfig, SidecarConfig, load_sidecar
 from outlive.durable import remove_tree
 from outlive.errors import Broken, IdentityRefused, Misuse, OutliveError, StorageBroken
 from outlive.ops import drill
@@ -69,7 +69,9 @@ def check_snapshots(
             return None
         note("checking the last snapshot against the log")
         seconds = SECONDS_MAX if not drops_log and _has_passed_drill(replica, version) else UNTRIED_SECONDS_MAX
-        report = asyncio.run(_perform(replica, _with_exceptions_of(run, config), seconds, note))
+        snapshot = msgspec.structs.replace(config.snapshot, ignore=ignored, drill=True)  # what the user says now
+        config = msgspec.structs.replace(config, snapshot=snapshot)
+        report = asyncio.run(_perform(replica, config, run.routes, seconds, note))
     except (Broken, OSError) as error:  # its process was killed, or the disk has failed
         report = DrillReport("failed", str(error))
     except OutliveError as error:
@@ -112,7 +114,7 @@ def check_new_version(
     note("checking this version against the log")
     try:
         replica = _to_check(replica, replicas, configs[replica.identity.replica].snapshot.ignore, drops_log=False)
-        report = asyncio.run(_perform(replica, configs[replica.identity.replica], SECONDS_MAX, note))
+        report = asyncio.run(_perform(replica, configs[replica.identity.replica], [], SECONDS_MAX, note))
     except (OutliveError, OSError) as error:
         report = DrillReport("unclear", str(error))
     if report.result == "unlike_log":
@@ -159,17 +161,6 @@ def _has_passed_drill(replica: Stopped, version: str) -> bool:
     return any(one.slot == start and one.manifest.version == version for one in replica.held())
 
 
-def _with_exceptions_of(run: RunConfig, last: SidecarConfig) -> SidecarConfig:
-    """Go by what the user says now: which places mean nothing, and which further GETs are writes and so no probes.
-
-    The first route that matches wins. So an old one keeps its place, or a broad one would leave no probe at all.
-    """
-    snapshot = msgspec.structs.replace(last.snapshot, ignore=run.snapshot.ignore, drill=True)
-    new = [route for route in run.routes if route.mode == "ordered" and route not in last.routes]
-    old = [route for route in last.routes if route.mode in ("ordered", "pass") or route in run.routes]
-    return msgspec.structs.replace(last, snapshot=snapshot, routes=[*new, *old])
-
-
 def _last_config(replica: Stopped, version: str, run: RunConfig) -> SidecarConfig | None:
     """Return the settings that the replica last ran with; None if they allow no cross-check. Raises Misuse.
 
@@ -193,7 +184,9 @@ def _last_config(replica: Stopped, version: str, run: RunConfig) -> SidecarConfi
     return config
 
 
-async def _perform(replica: Stopped, config: SidecarConfig, seconds: float, note: Callable[[str], None]) -> DrillReport:
+async def _perform(
+    replica: Stopped, config: SidecarConfig, next_routes: list[RouteConfig], seconds: float, note: Callable[[str], None]
+) -> DrillReport:
     home = replica.directory / JOB
     if seconds > SECONDS_MAX:
         asyncio.get_running_loop().call_later(SECONDS_MAX, note, STILL_CHECKING.format(seconds))
@@ -201,8 +194,9 @@ async def _perform(replica: Stopped, config: SidecarConfig, seconds: float, note
     try:
         remove_tree(home)
         (home / WORKSPACE).mkdir(parents=True)
-        for snapshot in replica.held():
-            os.link(snapshot.path, home / WORKSPACE / snapshot.path.name)
+        (home / drill.NEXT_ROUTES).write_bytes(msgspec.json.encode(next_routes))
+        for held in replica.held():
+            os.link(held.path, home / WORKSPACE / held.path.name)
         async with asyncio.timeout(seconds):
             return await drill.perform(config, home, JOB)
     except TimeoutError:

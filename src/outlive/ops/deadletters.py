@@ -214,6 +214,8 @@ class DeadLetters:
         """
         if kept.index == self._awaits_operator:
             return _UNDECIDED if self._rulings.fatal is None else _ENDS_LATER
+        if kept not in self._letters():  # an undecided one may have been answered since this request came
+            return _NO_SUCH_LETTER
         if not kept.method:
             return _EXECUTED
         reply = await self._submit(kept, kept.index)

@@ -38,6 +38,8 @@ Job = Literal["drill", "read-back", "cross-check"]
 SETTINGS, REPORT = "stand-in.toml", "report.json"
 STARTS = "starts"
 """In a cross-check, this file grows by a byte at each start of the service. The run tells its user how far it is."""
+NEXT_ROUTES = "next-routes.json"
+"""In a cross-check, those of the coming run. A probe has to be a read by them, too."""
 _IN_A_HOOK = r"(?<![\w./-])|(?<![\w/])-[A-Za-z]+|:-|/dev/tcp/[^/\s]+/"
 """A missed port would put an old state into the living copy. So only one in a name, a number or a path stays."""
 _BEFORE_A_PORT = "|".join(

@@ -29,10 +29,10 @@ import msgspec
 
 from outlive import limits
 from outlive.addresses import split_address
-from outlive.config import SidecarConfig, load_sidecar
+from outlive.config import RouteConfig, SidecarConfig, load_sidecar
 from outlive.errors import IdentityRefused, OutliveError, StorageBroken
 from outlive.ops import compose
-from outlive.ops.drill import REPORT, SETTINGS, STARTS, Job, comeback_seconds, step_seconds
+from outlive.ops.drill import NEXT_ROUTES, REPORT, SETTINGS, STARTS, Job, comeback_seconds, step_seconds
 from outlive.ops.layout import REPLICA_NAME
 from outlive.ops.mounts import show_home
 from outlive.ops.rundir import CLUSTER_NAME
@@ -99,7 +99,8 @@ async def _carried_out(job: Job, config: SidecarConfig, work: Path, living: Sequ
     options = compose.copy_options(config, first_life=True)
     addresses, directories = living[:2], living[2:]
     own = homes(work, [config.app.address, config.client, *addresses])
-    samples = compose.samples(config)
+    next_routes = work.with_name(NEXT_ROUTES).read_bytes() if job == "cross-check" else b"[]"
+    samples = compose.samples(config, msgspec.json.decode(next_routes, type=list[RouteConfig]))
     compose.guard_against_strangers(service, driver, samples)
     stand_in = StandIn(work, service, driver, samples, options, config.snapshot.ignore, own)
     given = SnapshotStore(work, config.cluster).held

@@ -525,7 +525,7 @@ class Agreement:
         """Take the digests that follow as agreed, and hold all copies to them."""
         first = self.agreed + 1
         self.agreed += len(digests) // DIGEST_BYTES
-        self.excuses.hear(first, digests)
+        self.excuses.hear(first, digests, in_contract_state=self.in_contract_state)
         digests = self.excuses.binding(first, digests)
         own = self._ledger.run(first, self.agreed)
         if self.in_contract_state and (unheard := first_unheard_error(own, digests)) is not None:

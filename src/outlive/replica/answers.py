@@ -378,12 +378,13 @@ def excused(digests: bytes, *, lost: bool) -> bytes:
     return b"".join(_excused(digest, lost=lost) for digest in each)
 
 
-def excused_successes(digests: bytes) -> list[int]:
-    """Return where among the digests a success has only its status left."""
+def excused_successes(digests: bytes, *, lost_too: bool) -> list[int]:
+    """Return where among the digests a success has only its status left; with `lost_too`, also where it is UNKNOWN."""
     if _ONLY_STATUS not in digests:
         return []  # as nearly always, and this is asked for each answer
     each = (digests[start : start + DIGEST_BYTES] for start in range(0, len(digests), DIGEST_BYTES))
-    return [at for at, digest in enumerate(each) if 200 <= status_of(digest) < 400 and digest.endswith(_ONLY_STATUS)]
+    bare = ((at, status_of(digest)) for at, digest in enumerate(each) if digest.endswith(_ONLY_STATUS))
+    return [at for at, status in bare if 200 <= status < 400 or (lost_too and not status)]
 
 
 def _excused(digest: bytes, *, lost: bool) -> bytes:

@@ -27,6 +27,7 @@ import msgspec
 from outlive import limits
 from outlive.errors import Misbehaviour, OutliveError
 from outlive.ordering import Delivered
+from outlive.protocols.fields import METHOD_OVERRIDES
 from outlive.replica.answers import is_lasting_refusal
 from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.broken_off import service_status
@@ -61,8 +62,10 @@ NEITHER_IS_WHOLE = (
     " were told: --trust snapshot keeps those answers, and --trust log what is forgotten)"
 )
 RESTARTS_CHANGE_TOO_MUCH = "restarts change too many places to look at the rest"
-_FOR_THE_WRITE = re.compile(rb"^(?:content-[\w-]+|if(?:-[\w-]+)?|range|prefer):.*\n", re.IGNORECASE | re.MULTILINE)
-"""With a write's conditions, a probe would get 304 or 412 whatever the service holds."""
+_FOR_THE_WRITE = re.compile(
+    rb"^(?:content-[\w-]+|if(?:-[\w-]+)?|range|prefer|%b):.*\n" % b"|".join(METHOD_OVERRIDES), re.I | re.M
+)
+"""With a write's conditions, a probe would get 304 or 412 whatever the service holds. With its method it is no read."""
 _IN_THE_SNAPSHOT = {"one": " (the snapshot has less)", "other": " (the snapshot has more)", "": ""}
 _AN_ID = re.compile(rb"/[^/]*\d[^/]*")
 _LOCATION = re.compile(rb"^location: *(?:(?:https?:)?//[^/?#\s]*)?+(/(?!\?)[^#\x00- \x7f-\xff]+)[#\r]", re.I | re.M)
@@ -198,7 +201,7 @@ class _Check(NamedTuple):
         """
         stand_in, start, end, log, living = self
         replay_without = functools.partial(stand_in.carry_on, start, log, end)
-        replay = await like_living(replay_without, living, lambda state: stand_in.between(state, end))
+        replay = await like_living(replay_without, start, living, lambda state: stand_in.between(state, end))
         places = stand_in.all_between(replay.state, end)
         if not places:
             return ""
@@ -377,11 +380,13 @@ async def _weed_out(probes: Sequence[bytes], replay: Callable[[Sequence[bytes]],
 def kinds_of_writes(log: Sequence[Delivered], end: Index, living: Mapping[Index, Outcome]) -> list[Kind]:
     """Return the kinds that were written last up to `end`, in that order. An unknown outcome counts as a success."""
     kinds: dict[bytes, Kind] = {}
+    seen: set[bytes] = set()  # a command that was proposed twice is executed once
     for entry in log:
         batch = entry.first_index - 1
         for index, command in commands_of([entry]):
-            if command.is_note or index > end:
+            if command.is_note or index > end or command.request_id in seen:
                 continue
+            seen.add(command.request_id)
             name = command.method + _AN_ID.sub(b"/*", _path(command))
             if index not in living or service_status(living[index]) < 400:
                 previous = next(reversed(kinds), name)

@@ -117,7 +117,7 @@ class _Drill(NamedTuple):
         if lost := stand_in.between(start, restored.state):
             return not_taken_back(lost)
         misread = await _wrong_read(restored, lambda _: stand_in.carry_on(start))
-        replay = await like_living(self._replay_without, living, lambda state: stand_in.between(state, end))
+        replay = await like_living(self._replay_without, start, living, lambda state: stand_in.between(state, end))
         if difference := stand_in.between(replay.state, end):
             return await self._explain(difference, replay, misread)
         wrong = misread or await self._wrong_write(replay, stand_in.misanswered)
@@ -194,7 +194,10 @@ def _let_through(replay: Replay, living: Mapping[Index, Outcome], log: Sequence[
 
 
 async def like_living(
-    replay_without: ReplayWithout, living: Mapping[Index, Outcome], differs: Callable[[Snapshot], Difference | None]
+    replay_without: ReplayWithout,
+    start: Snapshot | None,
+    living: Mapping[Index, Outcome],
+    differs: Callable[[Snapshot], Difference | None],
 ) -> Replay:
     """Return a replay in which no passing failure sets the state apart from the living copy's.
 
@@ -209,6 +212,7 @@ async def like_living(
     Raises Misbehaviour if there is no end of that.
     """
     left_out = failed_before = frozenset[Index]()
+    replayed = {at for at in living if start is None or at > start.index}
     for _ in range(REPLAYS_MAX):
         replay = await replay_without(left_out)
         failed_here = _worse(replay.outcomes, living)
@@ -216,7 +220,7 @@ async def like_living(
         failed_before = failed_here
         if has_new_failure:
             continue
-        statuses = [(at, status_at(living, at), status_at(replay.outcomes, at)) for at in living if at not in left_out]
+        statuses = [(at, status_at(living, at), status_at(replay.outcomes, at)) for at in replayed - left_out]
         made_good = {at for at, there, here in statuses if makes_good(there, here)}
         if not (made_good and differs(replay.state)):
             return replay

@@ -26,9 +26,13 @@ class Excuses:
         self._spans.add((first, last, lost))
         self.unread = {index for index in self.unread if not first <= index <= last}
 
-    def hear(self, first: Index, agreed: bytes) -> None:
-        """Take note of what is excused among the agreed digests from `first` on. They may come before the log does."""
-        self.unread.update(first + at for at in excused_successes(agreed) if first + at not in self)
+    def hear(self, first: Index, agreed: bytes, *, in_contract_state: bool) -> None:
+        """Take note of what is excused among the agreed digests from `first` on. They may come before the log does.
+
+        For a `contract` service UNKNOWN tells nothing of that, since its answers get lost in other ways too.
+        """
+        found = excused_successes(agreed, lost_too=not in_contract_state)
+        self.unread.update(first + at for at in found if first + at not in self)
 
     def restart(self, index: Index) -> None:
         """The service starts from a snapshot at `index`, so the notes up to there may never be read."""

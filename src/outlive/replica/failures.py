@@ -70,8 +70,8 @@ class Failures:
         self._loop = asyncio.get_running_loop()
         self._began_at = 0.0
         """When the present service was started. Work before that kept another process busy."""
-        self._cut_off_before: set[Index] = set()
-        """Commands that are given up, and have had their second try."""
+        self._cut_off_before: set[tuple[Index, Index]] = set()
+        """Commands that are given up and have had their second try, each with the end of that retrial."""
         self._failed: asyncio.Queue[CallFailed] = asyncio.Queue(maxsize=1)
         applier.on_call_failed = self._failed.put_nowait
 
@@ -192,14 +192,14 @@ class Failures:
         """
         agreement, index = self._majority.agreement, self._applier.current_index
         if agreement.is_given_up(index):
-            return index not in self._cut_off_before
+            return (index, agreement.excuses.last) not in self._cut_off_before
         return index > agreement.agreed or agreement.has_server_error(index)
 
     def _suspect_cut_off(self) -> None:
         """The handler may have succeeded. As a failure it would keep its effect here, and lose it in a replay."""
         agreement, index = self._majority.agreement, self._applier.current_index
         if agreement.is_given_up(index):
-            self._cut_off_before.add(index)
+            self._cut_off_before.add((index, agreement.excuses.last))
         if status := agreement.server_errors(index, index).get(index):
             agreement.omissions.note_no_answer(index, status)
             self._reset_penalties()

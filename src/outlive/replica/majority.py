@@ -574,14 +574,17 @@ class Majority:
         if first <= self.ahead.trimmed:
             log.warning("old answers are not compared anew", index=first, why="the log starts after them")
         self.on_drop_unproven(first, last)
-        self.agreement.omissions.doubt(last)
-        self._rebuild_if_sent(max(first, self.ahead.trimmed + 1), RETRIED)
+        rebuild = self._rebuild if self.agreement.omissions.doubt(last) else self._rebuild_if_sent
+        rebuild(max(first, self.ahead.trimmed + 1), RETRIED)
 
     def _rebuild_if_sent(self, index: Index, why: str) -> None:
         """Have this copy rebuilt, if it may have executed the command at `index`."""
         if self.last_sent() >= index:
-            self.agreement.mark_as_differing(index)
-            self.on_rebuild(Trouble(index, why))
+            self._rebuild(index, why)
+
+    def _rebuild(self, index: Index, why: str) -> None:
+        self.agreement.mark_as_differing(index)
+        self.on_rebuild(Trouble(index, why))
 
 
 def _parted(index: Index) -> StorageBroken:

@@ -126,13 +126,15 @@ class Omissions:
         """Say whether the present replay has a finding at this command, so that a later one may leave it out."""
         return index in self._found
 
-    def doubt(self, last: Index) -> None:
+    def doubt(self, last: Index) -> bool:
         """Have the next replay execute all again, once for the retrial that ends at `last`.
 
         A success here may have been an accident, and leaving it out the very reason why writes were refused.
+        Return whether the present replay leaves any of them out, so that there has to be a next one.
         """
         if last > self._doubted_until:
             self._doubted_until, self._is_in_doubt = last, True
+        return self._is_in_doubt and bool(self.in_this_replay)
 
     def restart(self, start: Index) -> None:
         """Decide on the findings of the last replay. The next one begins after the command at `start`."""

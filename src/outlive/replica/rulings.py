@@ -111,11 +111,16 @@ class Rulings:
         Notes are judged far ahead of the applier (`_on_note`). But a snapshot must hold just what those up to its own
         index have led to, for `reset` goes on from that. None is taken during a halt (see `checkpoints`).
         """
+        if at in self._too_late:
+            return
         if isinstance(note, SetAside) and self.is_set_aside_note(at):
             self._renew_letter(note.index, sessions)
         if isinstance(note, Resume):
             if not self.halts.is_in_force_after(at, note.index):  # else the copies still differ, or it was ignored
+                dropped = sessions.letters.get(note.index)
                 sessions.drop(note.index, for_good=note.for_good)
+                if dropped and dropped.halts and note.index in self._single:  # an operator has undone it meanwhile
+                    self._renew_letter(note.index, sessions)
         elif isinstance(note, SetAside) and (ruling := self.of(at)) is not None and ruling.blamed == at:
             sessions.keep(Letter(at, ruling.cause, ruling.differing, time_ms, b"", b"", b"", ruling.since))
         elif isinstance(note, Unrepeatable) and (note.again or note.index not in sessions.dealt_with):
@@ -229,6 +234,10 @@ class Rulings:
         """Commands that succeeded only for lack of state. Held to that, no copy could start early after the drop."""
         self._dealt_with = {*self._before.dealt_with}
         """Commands of which an operator has said that writes go on."""
+        self._taken_back = {index for index, one in self._before.letters.items() if one.cause == "operator"}
+        """Commands that an operator has set aside, as long as they have that letter."""
+        self._too_late: set[Index] = set()
+        """Notes of copies that could not repeat one of those. A replica that was cut off may send one long after."""
         self._dropped_at: dict[Index, Index] = {}
         """By command, the last note that has dropped its letter."""
         self.unable = {
@@ -267,6 +276,7 @@ class Rulings:
         up to 19. Failures stay: their clients may have sent them again. The note's retrial compares the copies.
         """
         index = note.index
+        self._taken_back.add(index)
         if note.replaces_ruling:
             self._set_aside(Ruling(index, "operator"))
             return
@@ -296,6 +306,9 @@ class Rulings:
         """
         if note == self._disowned:
             self._disowned = None
+        if note.index in self._taken_back:
+            self._too_late.add(at)
+            return
         if note.index in self._dealt_with and not note.again:
             return
         self._dealt_with.discard(note.index)
@@ -321,6 +334,8 @@ class Rulings:
         lost = self._most_lack_a_write(index) or index in self._wrong_successes
         self._wrong_successes.discard(index)  # or a copy that starts from a later snapshot would judge otherwise
         self._dropped_at[index] = at
+        if not self.halts.is_in_force(index):  # else this drops the letter of the halt
+            self._taken_back.discard(index)
         if for_good:
             self._dealt_with.add(index)
         if self._disowned is not None and self._disowned.index == index:
