@@ -17,6 +17,7 @@ from collections.abc import Collection, Iterable, Mapping
 import psutil
 
 from outlive.addresses import Address, is_loopback, join_address
+from outlive.replica.sockets import listening_descriptors
 
 Listeners = Mapping[int, set[Address]]
 """Where processes listen."""
@@ -41,15 +42,12 @@ def listening(pids: Iterable[int]) -> dict[int, set[Address]]:
     found: dict[int, set[Address]] = {}
     for pid in pids:
         try:
-            process = psutil.Process(pid)
-            connections = process.net_connections("tcp")
-            found[pid] = {UNSEEN} if _NODE_WORKER in process.environ() else set()
+            found[pid] = {UNSEEN} if _NODE_WORKER in psutil.Process(pid).environ() else set()
+            found[pid] |= {*listening_descriptors(pid).values()}
         except psutil.AccessDenied:
             found[pid] = {UNSEEN}
         except psutil.Error:
-            continue
-        else:
-            found[pid] |= {tuple(one.laddr) for one in connections if one.status == psutil.CONN_LISTEN}
+            found.pop(pid, None)
     return {pid: addresses for pid, addresses in found.items() if addresses}
 
 
@@ -65,8 +63,7 @@ def sockets_at(port: int, pids: Iterable[int]) -> list[str]:
     found: list[str] = []
     for pid in pids:
         with contextlib.suppress(psutil.Error):  # it has ended, which `Lives` tells, or we may not look
-            listeners = (one for one in psutil.Process(pid).net_connections("tcp") if one.status == psutil.CONN_LISTEN)
-            found += (f"/proc/{pid}/fd/{one.fd}" for one in listeners if one.laddr.port == port)
+            found += (f"/proc/{pid}/fd/{one}" for one, (_, at) in listening_descriptors(pid).items() if at == port)
     return found
 
 

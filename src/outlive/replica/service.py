@@ -39,7 +39,8 @@ from outlive.replica.listeners import (
 )
 from outlive.replica.place import Place
 from outlive.replica.processes import MARK, Processes, is_busy, signal_name
-from outlive.replica.strangers import Strangers, listening_sockets
+from outlive.replica.sockets import listening_sockets
+from outlive.replica.strangers import Strangers
 from outlive.replica.tripwire import Tripwire
 
 log = structlog.get_logger(room="replica")

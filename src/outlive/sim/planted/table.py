@@ -242,18 +242,18 @@ PLANTED: Mapping[str, Planted] = {
 TRIED_FIRST: Mapping[str, int] = {
     "skip no-op before config change": 6,
     "lease read after pause": 4,
-    "lease read after pause, Raft": 5,
+    "lease read after pause, Raft": 9,
     "batches leave memory before they are on disk": 19,
-    "core not told of a snapshot": 2,
-    "reads before applying": 10,
-    "reads by an old barrier": 43,
+    "core not told of a snapshot": 7,
+    "reads before applying": 3,
+    "reads by an old barrier": 7,
     "lost pieces of snapshots not asked for again": 2,
-    "lost calls recorded as refused": 4,
+    "lost calls recorded as refused": 11,
     "promise forgotten": 4,
     "files: reign": 6,
     "files: chosen": 7,
     "files: barrier-old": 17,
-    "files: barrier-first": 15,
+    "files: barrier-first": 20,
     "files: barrier-weak": 19,
     "files: barrier-wait": 8,
     "files: orphan": 4,
@@ -263,6 +263,8 @@ TRIED_FIRST: Mapping[str, int] = {
     "files: keys-early": 21,
     "files: copy": 9,
     "files: compare": 11,
+    "files: keys-late": 10,
+    "accept without promise check": 12,
 }
 """Seeds that have caught bugs which seldom show. If a change of the code spoils one, the hunt only takes longer."""
 
