@@ -351,7 +351,10 @@ class DeadLetters:
 
 
 def _key_for(refused_at: Index) -> bytes:
-    """Return the Idempotency-Key of a retry. No client can send it."""
+    """Return the Idempotency-Key of a retry. No client can send it.
+
+    `refused_at` is the letter's index, or that of an earlier retry which was not executed. So the keys form a chain.
+    """
     return b"\0letter %d" % refused_at
 
 

@@ -11,7 +11,8 @@ snapshots leave out.
     two replays differ, though the same commands failed            parted
     a `contract` service has an excuse                             unclear
     two replays differ                                             parted
-    a write is misanswered, or a read before the replay            failed
+    a read before the replay is misanswered                        failed
+    so is a write, and it succeeded on either side                 failed
     anything else                                                  parted
 
 `Drill._carry_out` then has the last word: a difference from a peer of another version is unclear, and a pass fails if

@@ -71,7 +71,7 @@ class Failures:
         self._began_at = 0.0
         """When the present service was started. Work before that kept another process busy."""
         self._cut_off_before: set[tuple[Index, Index]] = set()
-        """Commands that are given up and have had their second try, each with the end of that retrial."""
+        """Commands that are given up and have had their second try, each with `Excuses.last`: every drop moves that."""
         self._failed: asyncio.Queue[CallFailed] = asyncio.Queue(maxsize=1)
         applier.on_call_failed = self._failed.put_nowait
 

@@ -194,7 +194,7 @@ class Rulings:
         """Tell that this copy can't give an agreed answer again, until the log says so.
 
         It does not tell of one command twice in a row, whatever differs: it stays away, and the letter is there.
-        Once the letter of a single copy is dropped, it tells again. Only the drop of a halt is `Resume.for_good`.
+        Once the letter of a single copy is dropped, it tells again. Any other drop is `Resume.for_good`.
         Even then, an operator who accepted another body has not accepted that the command fails. Without a new letter
         for that, all copies would be rebuilt for ever, and there would be nothing to drop.
         """
@@ -218,7 +218,16 @@ class Rulings:
     # --- what the log says -------------------------------------------------------------------------------------------
 
     def _begin(self) -> None:
-        """Forget what the notes have said. Called at the start, and whenever the log is read from another place."""
+        """Forget what the notes have said. Called at the start, and whenever the log is read from another place.
+
+        a note about command i   puts i into                        and takes it out of
+        Unrepeatable             `unable`                           `_dealt_with`, if it says `again`
+        SetAside                 `_single`, `_taken_back`
+        Resume                   `_dropped_at`, and `_dealt_with`   `unable`; `_taken_back`, unless it ends a halt
+                                 if it is `for_good`
+
+        An Unrepeatable changes nothing while i is in `_taken_back`, or in `_dealt_with` unless it says `again`.
+        """
         self.reports: dict[Index, dict[ReplicaId, Report]] = {}
         """By command, the first that each replica has made."""
         self._single: dict[Index, Ruling] = {}
