@@ -563,3 +563,10 @@ def test_a_list_that_has_become_shorter_is_called_a_loss(tmp_path: Path) -> None
     given, back = made(store, 1, b'{"orders": [1], "tags": []}'), made(store, 2, b'{"orders": [], "tags": [1]}')
     told = what_happens(gravest_differences(given, back, tmp_path, ()))
     assert told == "loses entries of /orders; adds entries to /tags (its others are not compared)"
+
+
+def test_a_few_lost_items_do_not_fill_the_summary(tmp_path: Path) -> None:
+    store = SnapshotStore(tmp_path, CLUSTER)
+    given = made(store, 1, json.dumps({"items": dict.fromkeys(range(10), "x"), "n": 1}).encode())
+    told = what_happens(gravest_differences(given, made(store, 2, b'{"items": {}, "n": 2}'), tmp_path, ()))
+    assert told == "loses /items/0 and at least 9 like it; changes /n"

@@ -44,9 +44,10 @@ OTHERS_NAMED_MAX = 4
 _LIKENESSES: list[tuple[Callable[[list[str]], object], int]] = [
     (lambda path: (*path[:-2], None, path[-1]), OTHERS_NAMED_MAX),  # /seats/*/paid
     (lambda path: (*path[:-2][:2], len(path), path[-1]), OTHERS_NAMED_MAX),  # /users/*/*/*/n
+    (lambda path: (*path[:-1], None if path[-1].isdigit() or _ID.fullmatch(path[-1]) else path[-1]), 1),  # /items/7
     (lambda path: (*path[:-1], None), 20),  # /sessions/*
 ]
-"""For the last three rows in `_kinds`: what paths share, and how many of them are still named one by one."""
+"""For the last four rows in `_kinds`: what paths share, and how many of them are still named one by one."""
 _Known = dict[int, tuple[str, str]]
 """What `_fingerprints` has returned, by the id of a list or object. Without it, each depth would do all below again."""
 
@@ -211,6 +212,7 @@ def _kinds(places: Sequence[Difference]) -> list[object]:
     /items/0/done, /items/1/done     are alike: only a number differs
     /seats/A1/paid, /seats/B2/paid   are alike if there are more such than can be named
     /users/a/tags/x/n, /users/b/...  the same, if they are still too many after that
+    /items/7, /items/8               are alike: their keys are numbers or ids
     /sessions/a, /sessions/b         are alike if there are more such than an object has fields, as a rule
     """
     kinds: list[object] = [(place.pattern, place.only_in) for place in places]
