@@ -79,10 +79,10 @@ class Trio:
                 await self._cluster.stop(me)
 
     def back_up(self, me: ReplicaId) -> Path:
-        """Copy the disk of a replica, and return where to."""
+        """Copy the disk of a replica, and return where to. It runs, so what it is writing may be gone at once."""
         backup = self.home / "backup"
         for directory in (self._cluster.directory_of(me), self.home / f"files{me}"):
-            shutil.copytree(directory, backup / directory.name)
+            shutil.copytree(directory, backup / directory.name, ignore=shutil.ignore_patterns("*.new"))
         return backup
 
     def put_back(self, backup: Path) -> None:
