@@ -41,6 +41,9 @@ CHANCE, CLOCK, IDS, DAMAGE = "chance", "the clock", "random ids", "a damaged fil
 OTHERS_NAMED_MAX = 4
 """So many further places are named that are unlike the first and each other."""
 
+_ID = re.compile(
+    r"[0-9a-f]{8}-(?:[0-9a-f]{4}-){3}[0-9a-f]{12}|[0-9a-f]{16,}|(?=\D*\d)[\w-]{16,}", re.ASCII | re.IGNORECASE
+)
 _LIKENESSES: list[tuple[Callable[[list[str]], object], int]] = [
     (lambda path: (*path[:-2], None, path[-1]), OTHERS_NAMED_MAX),  # /seats/*/paid
     (lambda path: (*path[:-2][:2], len(path), path[-1]), OTHERS_NAMED_MAX),  # /users/*/*/*/n
@@ -76,9 +79,6 @@ _SCHEMA = """
 """
 _BESIDE_SQLITE = ("-wal", "-shm", "-journal")
 """Files that belong to the database of the same name, which is read together with them."""
-_ID = re.compile(
-    r"[0-9a-f]{8}-(?:[0-9a-f]{4}-){3}[0-9a-f]{12}|[0-9a-f]{16,}|(?=\D*\d)[\w-]{16,}", re.ASCII | re.IGNORECASE
-)
 _TIME = re.compile(r"\d{4}-\d\d-\d\d([T ]\d\d:\d\d.*)?|\d\d:\d\d:\d\d.*", re.ASCII)
 _NUMBERED = re.compile(r"(?:(?<=/)|(?<=, row ))\d+(?=/|, column|, the order|, its answer)", re.ASCII)
 _ONE_SIDED = "which only one has"
