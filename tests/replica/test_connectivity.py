@@ -8,9 +8,11 @@ import msgspec
 import pytest
 from tests.e2e.harness import Client, PersistentClient, add
 from tests.faults.lab import Lab, running
+from tests.faults.load import Load
 from tests.faults.network import Fault, between, host
 
 from outlive.config import Consensus, SidecarConfig
+from outlive.replica.connectivity import BEAT_SECONDS
 
 pytestmark = pytest.mark.slow
 
@@ -59,6 +61,8 @@ def test_the_lead_goes_to_a_replica_whose_service_works(tmp_path: Path) -> None:
 
 def test_a_leader_stays_if_nobody_reaches_more(tmp_path: Path) -> None:
     with closing(BreakableLab(tmp_path)) as lab, lab.up():
+        with Load(lab.urls(), 1, seed=1, think_seconds=0.1) as load:
+            load.go_on(4 * BEAT_SECONDS)  # else the dead one's last word may be that it has not heard the leader yet
         leader = lab.leader()
         dead, broken = lab.others(leader)
         lab.kill(dead)
