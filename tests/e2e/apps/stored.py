@@ -6,8 +6,9 @@ No answer to a write shows what it holds.
 import json
 import os
 import sqlite3
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
+from socketserver import ThreadingTCPServer
 from threading import Lock
 
 lock = Lock()
@@ -53,4 +54,6 @@ if __name__ == "__main__":
         "PRAGMA synchronous = OFF;"
         "CREATE TABLE IF NOT EXISTS notes (text TEXT); CREATE TABLE IF NOT EXISTS place AS SELECT 0 AS last;"
     )
-    ThreadingHTTPServer((os.environ["HOST"], int(os.environ["PORT"])), Stored).serve_forever()
+    # An HTTPServer would look up its own name, which takes 5 s where no name server is in reach.
+    ThreadingTCPServer.allow_reuse_address = ThreadingTCPServer.daemon_threads = True
+    ThreadingTCPServer((os.environ["HOST"], int(os.environ["PORT"])), Stored).serve_forever()
