@@ -11,7 +11,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 # Clusters are many processes, and each would compile all modules anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo chat chat-classic chat-chaos test test-slow test-all verify static outlive-static format lint types imports fix sim sim-seeds sim-planted torture bench recovery lock clean
+.PHONY: help demo chat chat-classic chat-chaos test test-slow test-long test-all verify static outlive-static format lint types imports fix sim sim-seeds sim-planted torture bench recovery lock clean
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
 
@@ -34,7 +34,7 @@ test: $(INSTALLED) ## run all tests but the slow ones, in under 10 minutes (TEST
 	@.ci/ensure node $(if $(TESTS),nft strace ip)
 	$(BIN)/python -m pytest $(or $(TESTS),-m "not slow" --numprocesses 4 --dist worksteal)
 
-test-slow: $(INSTALLED) ## run what `make test` leaves out: chaos, faults, Kubernetes, and the chat with its servers and browsers
+test-slow: $(INSTALLED) ## run the slow tests, in their short forms: chaos, faults, Kubernetes, and the chat with its servers and browsers
 	@.ci/ensure node nft strace ip
 	@.ci/test-slow
 	@$(MAKE) --no-print-directory chat-chaos
@@ -42,9 +42,9 @@ test-slow: $(INSTALLED) ## run what `make test` leaves out: chaos, faults, Kuber
 chat-chaos: ## test the chat under kills, as either deployment
 	$(MAKE) -C apps/chat test TESTS="tests/e2e/test_chaos_classic.py tests/e2e/test_chaos_replicated.py"
 
-test-all: test test-slow ## run all tests
+test-all: test test-slow test-long ## run all tests
 
-verify: static test-all sim ## the whole gate; changes nothing
+verify: static test-all sim ## the gate, and the long forms of tests; changes nothing
 
 static: outlive-static ## the gate without the tests
 	$(MAKE) -C apps/chat static
@@ -77,14 +77,18 @@ sim-seeds: $(INSTALLED)
 
 # These only compute, and the gate gives them only spare processor time. So no usual time limit fits.
 sim-planted: $(INSTALLED)
-	$(BIN)/python -m pytest -m slow --numprocesses 2 --timeout 3600 --durations 5 tests/sim
+	$(BIN)/python -m pytest -m "slow and not long" --numprocesses 2 --timeout 3600 --durations 5 tests/sim
 
 recovery: $(INSTALLED) ## measure checkpoints, catch-up, fail-over and growth (20 minutes; RECOVERY=... names some)
 	@.ci/ensure wrk
 	$(BIN)/python -m bench.recovery $(RECOVERY)
 
-torture: $(INSTALLED) ## hurt real clusters for an hour: kills, kill points, flips, networks, members
-	@.ci/ensure node nft strace ip
+test-long: $(INSTALLED) ## run the long forms of tests, for which the gate has no time
+	@.ci/ensure node nft strace ip pocketbase postgresql redis sqlite3
+	$(BIN)/python -m pytest -m long
+	$(MAKE) -C apps/chat test MARKS=long
+
+torture: test-long ## that, and hurt real clusters for an hour: kills, kill points, flips, networks, members
 	$(BIN)/python -m tests.faults.torture
 
 bench: $(INSTALLED) ## measure against bare services, by requests and by files; results go to bench/results (AGAINST=COMMIT: against that)

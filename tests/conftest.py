@@ -17,6 +17,6 @@ SLOW = ("services", "machines", "kubernetes")
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
-        if item.path.parent.name in SLOW:
+        if item.path.parent.name in SLOW or item.get_closest_marker("long"):
             item.add_marker(pytest.mark.slow)
     gc.freeze()  # or each full collection looks at 8,000 tests and their modules again

@@ -233,6 +233,14 @@ def test_every_module_has_tests_of_its_name(path: Path) -> None:
     assert mirror.exists() != excused, f"{name_of(mirror)} is {'there after all' if excused else 'missing'}"
 
 
+def test_the_gate_runs_the_short_form_of_each_long_test() -> None:
+    tests = "".join(path.read_text() for path in python_files("tests"))
+    pairs = re.findall(r'^@pytest\.mark\.long\(\s*short_form="(\w+)"\s*\)\n(?:async )?def (\w+)', tests, re.MULTILINE)
+    assert len(pairs) == tests.count("\n@pytest.mark.long"), "one does not name its short form, just above its own name"
+    in_gate = {*re.findall(r"def (test_\w+)", tests)} - {long for _, long in pairs}
+    assert [short for short, _ in pairs if short not in in_gate] == []
+
+
 # --- papers ----------------------------------------------------------------------------------------------------------
 
 

@@ -6,6 +6,7 @@ BIN := .venv/bin
 NPM := npm --prefix page
 INSTALLED := .venv/installed
 SERVERS ?= postgresql redis rabbitmq nginx java maven kafka versitygw curl
+MARKS ?= not long
 INTERPRETERS := chat/scripts/sandbox/lua.wasm
 PAGE := page/dist/index.html
 
@@ -19,11 +20,11 @@ build: $(INSTALLED) $(INTERPRETERS) $(PAGE) ## all that runs
 servers: ## what the classic deployment runs on
 	../../.ci/ensure $(SERVERS)
 
-test: build ## all tests, real servers included (TESTS=... names some, and SERVERS=... what they need)
+test: build ## all tests, real servers included (TESTS=... names some, SERVERS=... what they need; MARKS=long: the long cases)
 	$(if $(TESTS),,../../.ci/ensure chromium-headless-shell)
 	../../.ci/ensure $(SERVERS)
 	$(NPM) test
-	$(BIN)/python -m pytest $(TESTS)
+	$(BIN)/python -m pytest -m "$(MARKS)" $(TESTS)
 
 static: $(INSTALLED) $(PAGE) ## format, lint and types, of Python and of the page
 	$(BIN)/ruff format --check .

@@ -23,14 +23,14 @@ from typing import NamedTuple
 
 import msgspec
 import psutil
-import pytest
 from tests.apps.service import COMMANDS
+from tests.cases import gate_runs
 
 from outlive.ops import cross_check
 from outlive.ops.procs import die_with_parent
 
-COUNTERS = ("counter-python", pytest.param("counter-node", marks=pytest.mark.slow))
-"""For tests that run with both. `make test` has time for one."""
+COUNTERS = gate_runs("counter-python", of=("counter-python", "counter-node"))
+"""For tests that run with both."""
 
 STATUS_PAUSE_SECONDS = 0.15
 """Between two looks at replicas that start or replay. A look costs 10 ms of the processor that they need."""

@@ -108,6 +108,7 @@ def test_the_log_of_an_honest_service_is_trimmed_after_a_drill(
     assert noted.are_all_there()
 
 
+@pytest.mark.long(short_form="test_a_drill_gives_a_restore_only_the_time_of_a_living_copy")
 def test_a_restore_may_be_silent_for_longer_than_an_export(clusters: Clusters) -> None:
     """A drill waited for it and living copies did not. So the log was cut, and none could start again."""
     noted = Noted(clusters, "--slow", f"{limits.STATE_SILENCE_SECONDS_MAX + 1:.0f}")
@@ -118,6 +119,7 @@ def test_a_restore_may_be_silent_for_longer_than_an_export(clusters: Clusters) -
     assert "can't be restored" not in noted.cluster.log()
 
 
+@pytest.mark.long(short_form="test_a_snapshot_that_can_not_be_restored_costs_nothing")
 def test_a_service_that_refuses_its_snapshot_keeps_its_log_and_starts_from_it(clusters: Clusters) -> None:
     """Each snapshot is taken, and none can be put back."""
     noted = Noted(clusters, *STRICT)
@@ -144,6 +146,7 @@ def test_a_service_that_refuses_its_snapshot_keeps_its_log_and_starts_from_it(cl
     assert "the snapshots have failed a restore or a drill" in deployed.log()
 
 
+@pytest.mark.long(short_form="test_what_is_given_out_and_not_taken_back_fails")
 def test_copies_of_a_service_that_forgets_begin_with_the_log(clusters: Clusters) -> None:
     """It takes each snapshot without a complaint, and no answer shows that something is gone."""
     noted = Noted(clusters, "--forget")
@@ -160,6 +163,7 @@ def test_copies_of_a_service_that_forgets_begin_with_the_log(clusters: Clusters)
     noted.until(lambda found: all(one["log_begins"] for one in found), "all have trimmed")
 
 
+@pytest.mark.long(short_form="test_what_is_stored_and_not_answered_is_found")
 def test_chance_that_no_answer_shows_is_found_in_the_state_and_no_write_follows(clusters: Clusters) -> None:
     noted = Noted(clusters, "--ids")
     refusal = noted.until_refused().body
@@ -194,6 +198,7 @@ def test_a_copy_that_a_drill_finds_changed_answers_no_reads_though_it_is_the_old
             assert json.loads(client.ask("GET", "/notes").body) == [{"text": TEXT.decode()}] * noted.count
 
 
+@pytest.mark.long(short_form="test_a_contract_copy_has_parted_only_if_nothing_else_explains_its_state")
 def test_a_contract_copy_that_has_lost_a_write_is_found_and_gets_it_back(clusters: Clusters) -> None:
     """Its disk has lost a note, and it still tells its index."""
     noted = Noted(clusters, contract=True)
@@ -212,6 +217,7 @@ def test_a_contract_copy_that_has_lost_a_write_is_found_and_gets_it_back(cluster
     assert noted.are_all_there()
 
 
+@pytest.mark.long(short_form="test_the_replay_of_an_old_log_does_not_count")
 def test_a_drill_over_an_old_log_does_not_cost_what_the_first_export_forgets(
     clusters: Clusters, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -286,6 +292,7 @@ def test_no_plain_drop_or_stop_ends_the_last_copies_that_hold_what_the_export_fo
     assert noted.are_all_there()
 
 
+@pytest.mark.long(short_form="test_a_wrong_read_explains_states_that_differ")
 def test_what_only_a_read_shows_keeps_the_log_and_outlives_a_restart(clusters: Clusters) -> None:
     """The snapshot leaves it out, so exports are equal. One replica has seen the read, and all have to know it."""
     noted = Noted(clusters)

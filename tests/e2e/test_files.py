@@ -66,7 +66,7 @@ def test_what_was_answered_outlives_whoever_executes(clusters: Clusters, project
     assert [path.name for path in (project / "data").iterdir()] == ["readme"], "nothing of the user's is written to"
 
 
-@pytest.mark.slow
+@pytest.mark.long(short_form="test_a_copy_by_files_goes_on_from_what_is_further")
 def test_a_replica_is_rescued_that_had_just_taken_an_image(clusters: Clusters, project: Path, tmp_path: Path) -> None:
     """Its log ends before that, and before a change of members that the image knows of."""
     cluster = clusters.start(COMMAND, "--files", "data", project=project)

@@ -54,6 +54,7 @@ def test_a_rescue_does_not_execute_what_had_failed(clusters: Clusters, tmp_path:
 
 
 @pytest.mark.parametrize("core", ["paxos", "raft"])
+@pytest.mark.long(short_form="test_its_own_entry_comes_after_a_snapshot_that_is_further_than_the_log")
 def test_a_replica_is_rescued_that_had_just_fetched_a_snapshot(clusters: Clusters, tmp_path: Path, core: str) -> None:
     """Its log ends before that, and the snapshot names the lost replicas as voters."""
     command, options = (*ITEMS, "items"), (*DIRECTORY, "--consensus", core)
@@ -74,6 +75,7 @@ def test_a_replica_is_rescued_that_had_just_fetched_a_snapshot(clusters: Cluster
     assert sorted(items(cluster)) == ["five", "four", "one", "three", "two"]
 
 
+@pytest.mark.long(short_form="test_a_replica_whose_log_the_others_contradict_keeps_its_own_writes")
 def test_a_rescue_shows_the_writes_of_a_replica_whose_log_was_outvoted(clusters: Clusters, tmp_path: Path) -> None:
     """It had fetched a snapshot from the other side before it noticed, and that took the place of its own writes."""
     command, sides = (*ITEMS, "items"), {"common": ["one"], "ours": ["mine"], "theirs": ["two", "three", "four"]}
@@ -141,6 +143,7 @@ def test_a_client_that_stalls_spoils_neither_a_stop_nor_the_deploy_after_it(clus
     assert items(clusters.start((*ITEMS, "new", "old"), *DIRECTORY)) == ["one"]
 
 
+@pytest.mark.long(short_form="test_the_way_back_leads_past_a_version_that_never_came_up")
 def test_a_deploy_that_never_came_up_needs_no_last_snapshot(clusters: Clusters) -> None:
     cluster = clusters.start((*ITEMS, "old"), *DIRECTORY)
     assert post(cluster, "one") == 201
@@ -152,6 +155,7 @@ def test_a_deploy_that_never_came_up_needs_no_last_snapshot(clusters: Clusters) 
     assert "no last snapshot" not in broken.log()
 
 
+@pytest.mark.long(short_form="test_stop_says_if_a_migration_is_in_no_snapshot")
 def test_a_migration_that_is_in_no_snapshot_is_not_skipped(clusters: Clusters) -> None:
     first, migrating, last = (*ITEMS, "old"), (*ITEMS, "new", "old"), (*ITEMS, "new")
     cluster = clusters.start(first, *DIRECTORY)
@@ -221,6 +225,7 @@ def test_an_emptied_snapshot_counts_if_the_operator_trusts_it(clusters: Clusters
     assert (items(cluster), cluster.stop()) == ([], 0)
 
 
+@pytest.mark.long(short_form="test_all_get_a_trusted_snapshot_and_keep_the_log_after_it")
 def test_a_snapshot_that_was_trusted_holds_for_later_runs_and_for_newcomers(clusters: Clusters) -> None:
     command, options = (*ITEMS, "items"), (*DIRECTORY, "--replicas", "1")
     cluster = clusters.start(command, *options)

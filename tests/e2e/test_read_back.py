@@ -93,6 +93,7 @@ def test_a_restore_that_forgets_loses_nothing(clusters: Clusters) -> None:
 
 
 @pytest.mark.parametrize("program", [ENDS_AT_A_READ, ENDS_AFTER_THE_HEAD], ids=["no answer", "half an answer"])
+@pytest.mark.long(short_form="test_a_read_back_that_breaks_off_once_is_tried_again")
 def test_a_death_during_the_sample_reads_is_not_held_against_the_snapshot(
     clusters: Clusters, tmp_path: Path, program: str
 ) -> None:
@@ -211,6 +212,7 @@ def outlive(cluster: Cluster, *words: str) -> str:
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stdout
 
 
+@pytest.mark.long(short_form="test_a_mended_restore_reaches_the_copies_only_by_the_log")
 def test_a_version_that_mends_the_restore_starts_from_the_log(clusters: Clusters) -> None:
     """No cross-check can tell what snapshots lack which their own version does not take back."""
     options = ("--snapshot", "http")
@@ -232,6 +234,7 @@ def test_a_setting_that_mends_the_restore_has_the_copies_start_from_the_log(clus
         assert liked(clusters.start(NOTES, project=project)) == likes
 
 
+@pytest.mark.long(short_form="test_an_untried_export_is_checked_from_the_beginning")
 def test_a_mend_of_the_export_that_does_not_work_is_found_also_after_a_deploy(clusters: Clusters) -> None:
     """The check must not start from the snapshot that lacks the likes. The command stands for the version."""
     options = ("--snapshot", "http")
@@ -241,6 +244,7 @@ def test_a_mend_of_the_export_that_does_not_work_is_found_also_after_a_deploy(cl
     assert liked(clusters.start(NOTES, *options)) == b'{"likes": 4}'
 
 
+@pytest.mark.long(short_form="test_where_all_differ_the_largest_is_trusted_and_the_others_are_named")
 def test_a_restart_names_copies_whose_last_snapshots_differ(clusters: Clusters) -> None:
     cluster = restarted(clusters, [*NOTES, "--ids"], "--snapshot", "http")
     parted = "the copies had parted when this run began: r2 differs from r1 in /0/id"
@@ -248,6 +252,7 @@ def test_a_restart_names_copies_whose_last_snapshots_differ(clusters: Clusters) 
     assert parted in outlive(cluster, "status")
 
 
+@pytest.mark.long(short_form="test_a_parted_copy_is_mended_only_by_a_majority_that_is_beyond_doubt")
 def test_a_restart_mends_a_copy_that_the_log_and_a_majority_speak_against(clusters: Clusters) -> None:
     cluster = clusters.start(NOTES, "--snapshot", "http")
     with Client(cluster.replica("r1").app_url) as app:
@@ -318,6 +323,7 @@ def test_the_same_rows_in_other_bytes_are_the_same_state(clusters: Clusters) -> 
     assert (cluster.log().count("service restored"), cluster.log().count("can't be restored")) == (3, 0)
 
 
+@pytest.mark.long(short_form="test_a_migration_does_not_hide_a_read_that_has_changed")
 def test_a_new_version_may_migrate_and_the_log_says_what_changed(clusters: Clusters) -> None:
     cluster = restarted(clusters, ROWS, "--state", "directory", then=("--requeue",))
     assert rows(cluster) == ["queued"] * 3
@@ -355,6 +361,7 @@ def test_a_migration_does_not_hide_a_read_that_has_changed(clusters: Clusters) -
     assert "changes /0/text" in line
 
 
+@pytest.mark.long(short_form="test_a_service_that_refuses_all_there_is_gets_it_until_it_takes_it")
 def test_a_copy_without_an_earlier_start_stays_away_until_the_place_is_ignored(clusters: Clusters) -> None:
     command, options = [*ROWS, "--requeue"], ("--state", "directory")
     cluster = restarted(clusters, ROWS, *options, then=("--requeue",))

@@ -3,9 +3,10 @@
 from pathlib import Path
 
 import pytest
+from tests.cases import gate_runs
 from tests.faults.judge import judge_disks
 from tests.faults.lab import running
-from tests.faults.nemesis import SCENARIOS, fight
+from tests.faults.nemesis import SCENARIOS, Scenario, fight
 
 from outlive.config import Consensus
 
@@ -14,15 +15,21 @@ pytestmark = pytest.mark.slow
 SECONDS = 3.0
 """Long enough for a new leader to be elected and to lead."""
 
-
-OF_RAFT = ("leader cut off", "bridge", "leader stopped")
-"""Here Raft, too, is seen at work; `make torture` has it go through all of them."""
-RUNS: list[tuple[Consensus, str]] = [("paxos", name) for name in SCENARIOS] + [("raft", name) for name in OF_RAFT]
+KINDS = ("leader cut off", "leader deaf", "bridge", "all parted", "leader flapping", "all lossy", "leader half-open")
+"""One scenario of each kind."""
 
 
-@pytest.mark.parametrize(("consensus", "name"), RUNS)
-def test_nothing_is_lost_when(consensus: Consensus, name: str, tmp_path: Path) -> None:
-    scenario = SCENARIOS[name]
-    with running(tmp_path, shaped=scenario.shaped, consensus=consensus) as lab:
+@pytest.mark.parametrize("name", gate_runs(*KINDS, of=SCENARIOS))
+def test_paxos_loses_nothing_when(name: str, tmp_path: Path) -> None:
+    survive("paxos", SCENARIOS[name], tmp_path)
+
+
+@pytest.mark.parametrize("name", gate_runs("bridge", "leader stopped", of=SCENARIOS))
+def test_raft_loses_nothing_when(name: str, tmp_path: Path) -> None:
+    survive("raft", SCENARIOS[name], tmp_path)
+
+
+def survive(consensus: Consensus, scenario: Scenario, directory: Path) -> None:
+    with running(directory, shaped=scenario.shaped, consensus=consensus) as lab:
         fight(lab, scenario, SECONDS, seed=1)
         judge_disks(lab)

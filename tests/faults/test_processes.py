@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.cases import gate_runs
 from tests.e2e.harness import Client
 from tests.faults.judge import PROGRESS_SECONDS_MAX, judge, judge_disks
 from tests.faults.kills import ALL, CLIENTS, storm
@@ -29,7 +30,7 @@ DESCRIPTORS = 64
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("consensus", ["paxos", "raft"])
+@pytest.mark.parametrize("consensus", gate_runs("raft", of=("paxos", "raft")))  # for Paxos, see tests/e2e/test_chaos.py
 def test_kills_at_random_lose_nothing(consensus: Consensus, tmp_path: Path) -> None:
     with running(tmp_path, consensus=consensus) as lab:
         storm_and_judge(lab)

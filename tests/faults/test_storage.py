@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from tests.cases import gate_runs
 from tests.e2e.harness import Client, Cluster, Clusters, PersistentClient, add, eventually
 from tests.faults.damage import flip, places
 from tests.faults.judge import PROGRESS_SECONDS_MAX, judge, judge_disks
@@ -68,7 +69,7 @@ def test_a_commit_that_fails_ends_the_process_and_loses_nothing(lab: Lab, calls:
     judge_disks(lab)
 
 
-@pytest.mark.parametrize("call", [1, 2, 7, 40, 61])
+@pytest.mark.parametrize("call", gate_runs(1, 40, of=(1, 2, 7, 40, 61)))
 def test_a_replica_killed_at_a_persistence_call_comes_back(lab: Lab, call: int) -> None:
     lab.kill(VICTIM)
     lab.start(VICTIM, under=sabotage(COMMIT, KILLS, str(call)))
@@ -121,7 +122,7 @@ def test_a_truncated_log_is_refused(lab: Lab, kept: float) -> None:
     judge(lab, load)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", gate_runs(0, of=range(3)))
 def test_a_flipped_bit_is_refused_or_makes_no_difference(lab: Lab, seed: int) -> None:
     """One in LMDB's own pages may come to light only when the page is written anew, or at the next start."""
     draw = random.Random(seed)

@@ -12,7 +12,7 @@ from tests.e2e.writer import Writer, read
 from tests.kubernetes import images
 from tests.kubernetes.harness import Kube, Release, eventually
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = pytest.mark.timeout(900, func_only=True)  # the images may have to be built first
 
 LOST_AFTER = 8
 TASKS = "/api/collections/tasks/records"
@@ -94,6 +94,7 @@ def assert_no_second_cluster(release: Release) -> None:
     eventually(lambda: "data-k8shmir-1 may hold the data" in release.kubectl("logs k8shmir-0"), 120, "it waits")
 
 
+@pytest.mark.long(short_form="test_nothing_is_lost_with_pods_a_cable_and_a_node")
 def test_a_bad_rollout_costs_no_member_and_a_dead_kubelet_does(kube: Kube) -> None:
     release = Release(kube, "stuck", **COUNTER, lostAfter=LOST_AFTER)
     members = {row["name"] for row in release.whole()}

@@ -16,7 +16,7 @@ from tests.kubernetes.images import OUTLIVE, ROOT, SETTINGS, build, podman
 from tests.machines.servers import SWITCH, make_switch
 from tests.services.subjects import CACHE
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = pytest.mark.timeout(900, func_only=True)  # the images may have to be built first
 
 PROJECT = f"outlive{os.getpid()}"
 

@@ -174,6 +174,7 @@ def test_a_check_that_takes_long_says_how_far_it_is(tmp_path: Path, monkeypatch:
     assert {*map(cross_check.PROGRESS.format, (1, 2, 3))} <= {*notes}
 
 
+@pytest.mark.long(short_form="test_a_version_that_ends_at_each_start_is_given_up_with_its_exit_code")
 def test_a_version_that_no_longer_comes_up_is_not_waited_for_longer_than_a_start_may_take(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,6 +10,7 @@ import msgspec
 import psutil
 import pytest
 from tests.apps.service import COMMANDS
+from tests.cases import gate_runs
 from tests.e2e.harness import Client, PersistentClient
 from tests.ops.conftest import Outlive
 from tests.ops.running import Rows, Running, all_in
@@ -66,7 +67,7 @@ def roles(outlive: Outlive, run: Running) -> dict[str, str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("consensus", ["paxos", "raft"])
+@pytest.mark.parametrize("consensus", gate_runs("raft", of=("paxos", "raft")))  # for Paxos, see tests/kubernetes
 def test_replicas_come_and_go_under_load_and_a_new_start_knows_them(
     start: Callable[..., Running], outlive: Outlive, consensus: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

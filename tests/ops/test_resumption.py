@@ -8,6 +8,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from tests.cases import gate_runs
 from tests.ops.test_compose import config
 from tests.replica.parts import batch_of, command
 from tests.storage.made import made
@@ -242,8 +243,11 @@ def test_stop_says_if_a_migration_is_in_no_snapshot(
     assert (commands.MIGRATED_AT_STOP in capsys.readouterr().err) == warns
 
 
+BAD_READS = (OSError(errno.EIO, "Input/output error"), StorageBroken("it is damaged"))
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", [OSError(errno.EIO, "Input/output error"), StorageBroken("it is damaged")])
+@pytest.mark.parametrize("fault", gate_runs(BAD_READS[0], of=BAD_READS))
 def test_no_bad_read_has_a_deploy_go_on_from_an_older_snapshot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: Exception
 ) -> None:

@@ -41,6 +41,7 @@ def test_an_exception_costs_no_deposit(services: Services, path: str, status: in
 
 
 @pytest.mark.timeout(180)
+@pytest.mark.long(short_form="test_two_exceptions_cost_others_nothing")
 def test_an_exception_a_second_costs_others_nothing(services: Services) -> None:
     bank = services.uvicorn("bank")
     with Load(bank.urls(), "/deposits", deposit) as load, PersistentClient(bank.urls()) as client:

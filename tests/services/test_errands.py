@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+from tests.cases import gate_runs
 from tests.e2e.harness import Cluster, eventually, kill
 from tests.files.test_image import tree
 from tests.services.harness import APPS, Services, ensure
@@ -105,7 +106,7 @@ def ask(case: Case, start: Sequence[str], project: Path, files: Path) -> Told:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", gate_runs("django", of=CASES))
 def test_an_operator_gets_it_done_though_replicas_are_lost(name: str, services: Services, tmp_path: Path) -> None:
     case = CASES[name]
     project = services.project()

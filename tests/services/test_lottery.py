@@ -101,6 +101,7 @@ def test_a_clock_in_an_answer_takes_no_copy_away_for_ever(services: Services) ->
             assert reader.ask("POST", "/tickets?number=7", Idempotency_Key="first").code == "outcome_unknown"
 
 
+@pytest.mark.long(short_form="test_a_form_that_leads_to_the_login_page_in_a_replay_takes_one_copy_away")
 def test_no_copy_serves_without_what_was_written_under_a_session_that_has_expired(services: Services) -> None:
     """The first answer that differs is harmless, the next one is a refusal of what had succeeded."""
     lottery = services.uvicorn("lottery")
@@ -157,6 +158,7 @@ def test_copies_with_a_later_snapshot_begin_before_the_request_like_the_others(
     assert others == [one, one]
 
 
+@pytest.mark.long(short_form="test_a_command_that_fails_after_its_other_body_was_accepted_gets_a_new_letter")
 def test_a_loss_can_be_accepted_after_another_answer_to_the_same_request_was(
     services: Services, tmp_path: Path
 ) -> None:
@@ -201,6 +203,7 @@ def test_what_is_stored_and_not_answered_is_found(services: Services, method: st
     assert answer.status == 503
 
 
+@pytest.mark.long(short_form="test_copies_are_equal_once_an_operator_has_writes_go_on")
 def test_copies_that_had_parted_are_equal_again_once_the_service_is_mended(services: Services) -> None:
     lottery = services.uvicorn("lottery", *SNAPSHOTS)
     told = written_beside(lottery, "POST", "/sealed-draws")

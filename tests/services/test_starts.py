@@ -68,6 +68,7 @@ def test_writes_wait_until_the_copies_have_loaded(services: Services) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(240)
+@pytest.mark.long(short_form="test_writes_outlive_a_restart_of_everything_though_all_copies_load_at_once")
 def test_copies_that_load_for_long_come_back_after_all_have_died(services: Services) -> None:
     """Nobody has told when they are ready, and no copy is left that knows more."""
     slow = ("env", "LOADING_TENTHS=70", *UVICORN, "warehouse:app")

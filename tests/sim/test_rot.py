@@ -1,6 +1,7 @@
 """What happens to disks, and that the cluster bears it."""
 
 import pytest
+from tests.cases import gate_runs
 from tests.sim.worlds import PEACE, Cluster, swarm
 
 from outlive.sim.kits import KITS
@@ -14,7 +15,7 @@ ROT = (
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("core", KITS)
+@pytest.mark.parametrize("core", gate_runs("paxos", of=KITS))
 @pytest.mark.parametrize("fault", ROT)
 def test_each_damage_strikes_alone_and_is_survived(core: str, fault: Fault) -> None:
     circumstances = swarm(**{fault.name: 1 / 25})._replace(replicas=5, checkpoint_commands=100)

@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 import pytest
+from tests.cases import gate_runs
 from tests.sim.worlds import PEACE, Cluster
 
 from outlive.sim.kits import KITS
@@ -30,7 +31,7 @@ def test_the_same_seed_gives_the_same_run(core: str) -> None:
 
 
 @pytest.mark.parametrize("core", KITS)
-@pytest.mark.parametrize("hash_seed", ["0", "random"])
+@pytest.mark.parametrize("hash_seed", gate_runs("random", of=("0", "random")))
 def test_the_hash_seed_of_the_interpreter_changes_nothing(core: str, hash_seed: str) -> None:
     program = f"from outlive.sim.scenario import *; print(run(Scenario({core!r}, 5)).digest)"
     environment = os.environ | {"PYTHONHASHSEED": hash_seed}

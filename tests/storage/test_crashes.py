@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.cases import gate_runs
 from tests.storage.spoiling import BALLOT, IDENTITY, value
 
 from outlive.consensus.core import Persist
@@ -38,7 +39,7 @@ COMMIT = """
 """
 WRITE = OPEN + "slot = max(recovered.votes, default=recovered.chosen)\nwhile True:" + COMMIT
 
-durable = pytest.mark.parametrize("mode", [Mode.SYNC, Mode.ASYNC])
+DURABLE = (Mode.SYNC, Mode.ASYNC)
 
 
 def running(program: str, directory: Path, mode: Mode) -> list[str]:
@@ -56,7 +57,7 @@ def check_acknowledged(directory: Path, mode: Mode, acknowledged: Slot) -> None:
     store.close()
 
 
-@durable
+@pytest.mark.parametrize("mode", DURABLE)
 def test_kill_9_loses_no_acknowledged_commit(tmp_path: Path, mode: Mode) -> None:
     rng = random.Random(9)
     acknowledged = 0
@@ -73,7 +74,7 @@ def test_kill_9_loses_no_acknowledged_commit(tmp_path: Path, mode: Mode) -> None
 
 
 @pytest.mark.slow
-@durable
+@pytest.mark.parametrize("mode", gate_runs(Mode.SYNC, of=DURABLE))
 def test_kill_at_each_write_and_sync_loses_no_acknowledged_commit(tmp_path: Path, mode: Mode) -> None:
     """Deterministic crash points: strace kills the writer at its nth write or sync, from the first start on."""
     for nth in range(1, 41, 3):

@@ -103,7 +103,7 @@ def flips(data: bytes, rng: random.Random) -> Iterator[tuple[str, int]]:
         yield "anywhere", rng.randrange(len(data) * 8)
 
 
-@pytest.mark.slow
+@pytest.mark.long(short_form="test_no_flipped_bit_makes_a_store_say_what_was_never_written")
 def test_no_flipped_bit_yields_a_wrong_value(filled: Path, tmp_path: Path) -> None:
     rng = random.Random(27)
     bits = list(flips((filled / "log/data.mdb").read_bytes(), rng))

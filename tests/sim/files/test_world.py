@@ -5,6 +5,7 @@ import subprocess
 import sys
 
 import pytest
+from tests.cases import gate_runs
 from tests.sim.worlds import PEACE
 
 from outlive.sim.files.world import FilesWorld
@@ -29,7 +30,7 @@ def test_the_same_seed_gives_the_same_run_in_any_process() -> None:
     assert output.stdout.strip() == run(Scenario("paxos", 5, files=True)).digest
 
 
-@pytest.mark.parametrize("seed", range(1, 5))
+@pytest.mark.parametrize("seed", gate_runs(1, of=range(1, 5)))
 def test_what_ships_keeps_its_promises_through_faults(seed: int) -> None:
     report = run(Scenario("paxos", seed, files=True))
     assert report.failure == ""

@@ -149,7 +149,11 @@ async def _pair(kind: type[Server], directory: Path) -> AsyncIterator[tuple[Serv
         await asyncio.gather(one.kill(), two.kill())
 
 
-@pytest.mark.parametrize("kind", CLIENTS, ids=lambda kind: kind.name)
+# The two brokers start six times each here. In the gate, tests/adapters restarts them once.
+BROKERS = (pytest.param(kind, marks=pytest.mark.long) for kind in (RabbitMQ, Kafka))
+
+
+@pytest.mark.parametrize("kind", [PostgreSQL, Redis, ObjectStore, *BROKERS], ids=lambda kind: kind.name)
 async def test_what_was_acknowledged_survives_restarts_and_crashes(directory: Path, kind: type[Server]) -> None:
     write, read = CLIENTS[kind]
     async with _pair(kind, directory) as (one, two):

@@ -32,7 +32,6 @@ FLAGS = (
 )
 PICTURES = Path(__file__).parents[4] / "docs/images"
 POLL_SECONDS = 0.1
-LANGUAGES = ("Python", "Lua")
 
 SHOUT = {
     "Python": """def handle(message):
@@ -167,7 +166,7 @@ async def test_an_auto_reply_answers_at_once(pair: tuple[Visitor, Visitor]) -> N
     await expect(anna.bodies).to_have_text(["Are you there?", "Back on Monday."])
 
 
-@pytest.mark.parametrize("language", LANGUAGES)
+@pytest.mark.parametrize("language", ["Lua", pytest.param("Python", marks=pytest.mark.long)])
 async def test_scripts_change_answer_and_drop_messages(pair: tuple[Visitor, Visitor], language: str) -> None:
     anna, bert = pair
     await anna.open_script("outgoing", language, SHOUT[language])
@@ -185,7 +184,7 @@ async def test_scripts_change_answer_and_drop_messages(pair: tuple[Visitor, Visi
     await expect(bert.bodies).to_have_text(["HELLO", "Noted.", "BYE", "Noted."])
 
 
-@pytest.mark.parametrize("language", LANGUAGES)
+@pytest.mark.parametrize("language", ["Python", pytest.param("Lua", marks=pytest.mark.long)])
 async def test_hostile_scripts_are_refused_or_stopped_and_harm_nobody(
     pair: tuple[Visitor, Visitor], language: str
 ) -> None:

@@ -17,16 +17,20 @@ from tests.e2e.people import arrived, chat_during, judge, signed_in
 CLIENTS = 20
 STOPPED_SECONDS = 2.0
 CALM_SECONDS = 1.0
+ON_THE_WAY = ("PostgreSQL", "Kafka", "web-1", "router-1")
+"""The parts that every message passes."""
 
 
 @pytest.mark.timeout(400)
-async def test_nothing_accepted_is_lost_when_parts_are_stopped_and_started() -> None:
+@pytest.mark.parametrize("names", [ON_THE_WAY, pytest.param(None, marks=pytest.mark.long)], ids=["some", "all"])
+async def test_nothing_accepted_is_lost_when_parts_are_stopped_and_started(names: Sequence[str] | None) -> None:
     draw = random.Random(1)
     with workspace() as directory:
         async with Classic(directory) as chat, AsyncExitStack() as stack:
             clients = await signed_in([chat.gateway.url], CLIENTS, draw)
             await asyncio.gather(*(stack.enter_async_context(client.online()) for client in clients))
-            accepted = await chat_during(stop_and_start([*chat.servers, *chat.services]), clients, draw)
+            parts = {part.name: part for part in (*chat.servers, *chat.services)}
+            accepted = await chat_during(stop_and_start([parts[name] for name in names or parts]), clients, draw)
             await arrived(clients, accepted)
     judge(clients, accepted)
 
