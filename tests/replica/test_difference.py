@@ -357,6 +357,13 @@ def test_rowids_count_where_a_table_has_them(pair: Pair) -> None:
     assert [str(found) for found in pair.of_directories()] == ["app.db, table links, row 1, column rowid"]
 
 
+def test_a_column_with_its_name_does_not_hide_the_rowid(pair: Pair) -> None:
+    for place, rowid in zip(pair.places, (1, 2), strict=True):
+        with closing(sqlite3.connect(place / "app.db", isolation_level=None)) as database:
+            database.executescript(f"CREATE TABLE links (_ROWID_); INSERT INTO links (rowid) VALUES ({rowid})")
+    assert [str(found) for found in pair.of_directories()] == ["app.db, table links, row 1, column rowid"]
+
+
 def test_digits_count_that_a_float_does_not_hold(pair: Pair) -> None:
     long = b"1234.123456789012345678"
     found = pair.of(b"[1.50, %b, %b, %b]" % (long, long, long), b'[1.5, 1234.1234567890124, %b0, "%b"]' % (long, long))

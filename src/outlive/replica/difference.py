@@ -390,12 +390,13 @@ def _damage(database: sqlite3.Connection, table: str) -> object:
 def _columns(database: sqlite3.Connection, table: str) -> list[str]:
     """Return those that are stored, and the rowid, which a service may use as an id without declaring it."""
     columns = [name.decode() for (name,) in database.execute(_STORED_COLUMNS, (table,))]
+    rowid = next((name for name in ("_rowid_", "rowid") if name not in map(str.lower, columns)), "oid")
     source = f"FROM {_quoted(table)} LIMIT 0"
     try:
-        database.execute(f"SELECT _rowid_ {source}")
+        database.execute(f"SELECT {rowid} {source}")
     except sqlite3.OperationalError:  # WITHOUT ROWID
         return columns
-    return [*columns, "_rowid_"]
+    return [*columns, rowid]
 
 
 def _quoted(name: str) -> str:
