@@ -257,6 +257,20 @@ async def test_probes_wait_for_a_service_that_loads_after_its_restore(checked: C
     assert str((await checked.report()).difference) == "GET /orders/2, its answer"
 
 
+async def test_a_read_that_is_put_off_only_after_a_restart_is_named(checked: Checked) -> None:
+    shop = checked.shop
+
+    async def need_likes(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("GET /orders/2 ") and not shop.state["likes"]:
+            writer.write(http(b"", 502))
+        else:
+            await shop.serve(request, writer)
+
+    shop.forgets, shop.answer = ("likes",), need_likes
+    report = await checked.report()
+    assert (report.result, report.why) == ("passed", "GET /orders/2")
+
+
 async def test_a_sample_that_ends_the_restored_service_is_blamed_itself(checked: Checked) -> None:
     shop, dying = checked.shop, list[asyncio.Task[None]]()
 

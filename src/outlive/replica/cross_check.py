@@ -42,7 +42,7 @@ from outlive.replica.drill_verdict import (
     status_at,
 )
 from outlive.replica.misread import STORED_OTHERWISE
-from outlive.replica.samples import UNANSWERED, place_of
+from outlive.replica.samples import PUT_OFF, UNANSWERED, place_of
 from outlive.replica.stand_in import NotRestored, Replay, StandIn, Unanswered, commands_of
 from outlive.storage.snapshot_file import Snapshot
 from outlive.types import Command, Index, Outcome
@@ -160,11 +160,21 @@ class _Check(NamedTuple):
         if not kinds:  # no write has succeeded, but the service may still refuse its own export
             await self.stand_in.carry_on(self.end)
         straight, probes = await self._without_failures(wanted)
-        if lost := await self._changed_by(restarts, straight, probes):
+        replay = functools.partial(
+            self.stand_in.carry_on, self.start, self.log, self.end, straight.left_out, restarts=restarts
+        )
+        try:
+            restarted = await replay(probes=probes)
+        except NotRestored:
+            raise
+        except Misbehaviour as error:
+            return await self._report_loss(await self._blame_restarts(error, straight, replay), straight)
+        if lost := await self._changed_by(replay, straight, restarted, probes, on_the_way=len(restarts) > 1):
             return await self._report_loss(lost, straight)
         if self.stand_in.between(straight.state, self.end) and (unlike := await self.unlike_log()):
             return DrillReport("unlike_log", unlike)
         untried = [*self._went_otherwise(straight).values(), *(head for head in wanted if head not in probes)]
+        untried += _put_off_after_restart(straight, restarted, probes)
         return DrillReport("passed", summary([place_of(head, "") for head in untried], str))
 
     async def _report_loss(self, lost: Difference, straight: Replay) -> DrillReport:
@@ -287,22 +297,20 @@ class _Check(NamedTuple):
         return straight, probes
 
     async def _changed_by(
-        self, restarts: Sequence[Index], straight: Replay, probes: Sequence[bytes]
+        self,
+        replay: Callable[..., Awaitable[Replay]],
+        straight: Replay,
+        restarted: Replay,
+        probes: Sequence[bytes],
+        *,
+        on_the_way: bool,
     ) -> Difference | None:
-        """Return an answer that restarts change, or else a place in the export.
+        """Return an answer that restarts change. If some lie `on_the_way`, it may be a place in the export.
 
         What tells the time differs too, but two replays without a restart don't tell the same time.
         """
-        stand_in, start, end, log, _ = self
-        replay = functools.partial(stand_in.carry_on, start, log, end, straight.left_out, restarts=restarts)
-        try:
-            restarted = await replay(probes=probes)
-        except NotRestored:
-            raise
-        except Misbehaviour as error:
-            return await self._blame_restarts(error, straight, replay)
         answers = self._other_answers(straight, restarted, probes)
-        if not (answers or (len(restarts) > 1 and stand_in.between(straight.state, restarted.state))):
+        if not (answers or (on_the_way and self.stand_in.between(straight.state, restarted.state))):
             return None
         straight_again, probes = await self._straight(straight.left_out, probes)
         restarted_again = await replay(probes=probes)
@@ -355,9 +363,15 @@ class _Check(NamedTuple):
             found[index, stand_in.digests(straight.outcomes[index], restarted.outcomes[index])[0]] = place
         samples = {sample.head for sample in self.end.manifest.samples}
         for head, expected, got in zip(probes, straight.probed, restarted.probed, strict=False):
-            if got and expected != got and (expected or got == UNANSWERED):  # no probe follows that one
+            if got == UNANSWERED or (expected != got and {expected, got}.isdisjoint((None, PUT_OFF))):
                 found[head, expected] = place_of(head, is_sample=head in samples)
         return found
+
+
+def _put_off_after_restart(straight: Replay, restarted: Replay, probes: Sequence[bytes]) -> list[bytes]:
+    """Such a service may miss what its export forgets, or only load for long. So that is told, and proves no loss."""
+    answers = zip(probes, straight.probed, restarted.probed, strict=False)
+    return [head for head, expected, got in answers if got == PUT_OFF != expected]
 
 
 def _patterns(places: Sequence[Difference]) -> set[str]:

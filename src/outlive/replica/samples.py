@@ -70,6 +70,8 @@ class Probed(NamedTuple):
 
 
 UNANSWERED = Probed(0, b"")
+PUT_OFF = Probed(503, b"")
+"""Any answer that says to try again later. It tells nothing of the state."""
 
 
 class Samples:
@@ -201,10 +203,10 @@ class Samples:
         return answers
 
     def _steady_answer(self, request: bytes, seconds: float, loaded_by: float) -> Probed | None:
-        """Return None if the answer varies, or tells nothing of the state."""
+        """Return None if the answer varies."""
         status, digest = first = self._ask_once_loaded(request, seconds, loaded_by)
         if status and status in _NOT_UP + TRY_LATER:
-            return None
+            return PUT_OFF
         steady = status != 200 or all(self._ask(request, seconds) == first for _ in range(2))
         return Probed(status, digest[HASH_BYTES:] if status == 200 else b"") if steady else None
 
