@@ -72,6 +72,12 @@ def test_a_refusal_is_left_out_only_if_it_is_excused() -> None:
     assert [replay(Omissions(), {1: (409, 200)}, excused=excused) for excused in (False, True)] == [[], [1]]
 
 
+def test_an_excused_refusal_is_not_left_out_for_one_other_failure() -> None:
+    """The refusal may have used up an id, which this copy alone would give again."""
+    omissions = Omissions()
+    assert [replay(omissions, {1: (409, 500)}, excused=True) for _ in range(2)] == [[], [1]]
+
+
 def test_two_accidents_do_not_add_up_if_the_503_was_given_again_in_between() -> None:
     omissions = Omissions()
     for _ in range(2):

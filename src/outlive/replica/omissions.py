@@ -105,7 +105,8 @@ class Omissions:
         5xx                         success                yes
         5xx                         4xx                    the second time
         503                         another 5xx            the second time
-        a failure that is excused   any other status       yes, or only some copies would execute it
+        a failure that is excused   success                yes, or only some copies would execute it
+        a failure that is excused   another failure        the second time
         anything else               anything               no: this copy differs
         """
         if ours in (UNKNOWN, NOT_EXECUTED):
@@ -113,10 +114,8 @@ class Omissions:
         status = status_of(on_record)
         if ours == on_record:
             self._found_before.discard(index)
-        elif is_made_good(on_record, ours):
+        elif is_made_good(on_record, ours) or (excused and is_error(on_record) and status_of(ours) != status):
             self._found[index] = Finding(status, may_be_accident=is_error(ours))
-        elif excused and is_error(on_record) and status_of(ours) != status:
-            self._found[index] = Finding(status, may_be_accident=False)
 
     def note_no_answer(self, index: Index, status: int) -> None:
         """Learn that a command which had failed with `status` got no answer here. It is left out the second time."""
