@@ -1,11 +1,13 @@
 """After an operator had writes go on, copies that execute the log anew have to agree on what they answer now."""
 
+from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
 import pytest
 from tests.replica.court import Court
 from tests.replica.parts import command, until
+from tests.replica.scripted import Scripted
 from tests.replica.three import ONE, THREE, TWO, Three
 
 from outlive import limits
@@ -338,3 +340,60 @@ def test_a_copy_that_has_promised_never_to_answer_the_note_stands_before_it(monk
         assert one.majority.rulings.reported(note) == {three.me: NEVER}
         assert (three.applier.applied, one.agreement.agreed) == (note - 1, note - 1)
         assert court.comes_to_rest(), "the others have answered it alike, so it may follow them"
+
+
+@pytest.fixture
+def scripted(monkeypatch: pytest.MonkeyPatch) -> Iterator[Scripted]:
+    monkeypatch.setattr(limits, "LOADING_SECONDS_MAX", 2.0)
+    monkeypatch.setattr(limits, "BACKOFF_SECONDS_MAX", 1.0)
+    with Scripted() as court:
+        yield court
+
+
+def drop_all(court: Scripted, *, force: bool) -> bool:
+    """Drop each letter for which writes are refused; say whether they go on."""
+    for _ in range(4):
+        court.pass_time(12)
+        if (halt := court.members[0].majority.rulings.halting) is None:
+            return True
+        court.tell(Resume(halt.blamed, force=force))
+    return False
+
+
+def test_no_plain_drop_loses_a_write_that_was_answered_in_a_retrial(scripted: Scripted) -> None:
+    """Only the note vouches for 3, which waited behind the dropped 2. Later, the date in 1 excuses that note."""
+    scripted.order(1)
+    scripted.pass_time(1)
+    for member in scripted.members:
+        member.applier.until = 1
+    scripted.order(2)
+    scripted.tell(SetAside(2, has_retrial=True))
+    scripted.pass_time(1)
+    for member in scripted.members:
+        member.applier.until = FOR_EVER
+        member.loop.happen(member.applier.advance)
+    scripted.pass_time(3)
+    assert scripted.members[0].majority.may_answer(3)
+    scripted.answers = {b"1": Outcome(201, b"", b"another day"), b"3": Outcome(409, b"", b"expired")}
+    scripted.kill(*scripted.members)
+    assert not drop_all(scripted, force=False)
+    assert drop_all(scripted, force=True)
+    assert [(one.held, one.agreement.confirmed) for one in scripted.members] == [([b"1"], scripted.length)] * 3
+
+
+def test_a_copy_that_has_missed_a_failure_in_a_retrial_stops_no_writes(scripted: Scripted) -> None:
+    """It executes what the others leave out. Writes stopped again after each drop, for ever."""
+    one, two, three = scripted.members
+    scripted.order(3)
+    scripted.pass_time(1)
+    scripted.answers = {b"2": Outcome(500, b"", b"")}
+    scripted.kill(one, two)
+    scripted.pass_time(15)
+    three.rebuilding, scripted.away = True, {three.me}
+    three.applier.lose()
+    assert drop_all(scripted, force=True)
+    scripted.answers, scripted.away = {}, set()
+    three.rebuild()
+    scripted.pass_time(12)
+    assert one.majority.rulings.halting is None
+    assert three.agreement.confirmed < one.agreement.confirmed == scripted.length
