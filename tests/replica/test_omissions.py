@@ -3,7 +3,7 @@
 import pytest
 from tests.replica.three import answer
 
-from outlive.replica.answers import NOT_EXECUTED, UNKNOWN
+from outlive.replica.answers import NOT_EXECUTED, UNKNOWN, to_request
 from outlive.replica.omissions import ONE_BY_ONE_MAX, Omissions, choose
 from outlive.types import Index
 
@@ -76,6 +76,14 @@ def test_an_excused_refusal_is_not_left_out_for_one_other_failure() -> None:
     """The refusal may have used up an id, which this copy alone would give again."""
     omissions = Omissions()
     assert [replay(omissions, {1: (409, 500)}, excused=True) for _ in range(2)] == [[], [1]]
+
+
+def test_an_accident_is_forgotten_though_only_the_status_is_on_record() -> None:
+    omissions, on_record = Omissions(), answer(409)
+    for ours in (answer(500), to_request(b"id", on_record), answer(500)):
+        omissions.note_answer(1, ours, on_record, excused=True)
+        omissions.restart(0)
+    assert not omissions.failure_for(1, on_record)
 
 
 def test_two_accidents_do_not_add_up_if_the_503_was_given_again_in_between() -> None:

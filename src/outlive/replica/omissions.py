@@ -100,7 +100,7 @@ class Omissions:
         """Take what this copy answered to a command that has an answer on record.
 
         on record                   here                   it is left out
-        anything                    the same               no, and an earlier accident is forgotten
+        anything                    the same status        no, and an earlier accident is forgotten
         anything                    forgotten, or unsent   no: nothing was seen
         5xx                         success                yes
         5xx                         4xx                    the second time
@@ -112,9 +112,9 @@ class Omissions:
         if ours in (UNKNOWN, NOT_EXECUTED):
             return
         status = status_of(on_record)
-        if ours == on_record:
+        if status_of(ours) == status:
             self._found_before.discard(index)
-        elif is_made_good(on_record, ours) or (excused and is_error(on_record) and status_of(ours) != status):
+        elif is_made_good(on_record, ours) or (excused and is_error(on_record)):
             self._found[index] = Finding(status, may_be_accident=is_error(ours))
 
     def note_no_answer(self, index: Index, status: int) -> None:
