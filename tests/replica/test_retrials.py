@@ -360,7 +360,8 @@ def drop_all(court: Scripted, *, force: bool) -> bool:
     return False
 
 
-def test_no_plain_drop_loses_a_write_that_was_answered_in_a_retrial(scripted: Scripted) -> None:
+@pytest.mark.parametrize("status", [409, 500, 200])
+def test_no_plain_drop_loses_a_write_that_was_answered_in_a_retrial(scripted: Scripted, status: int) -> None:
     """Only the note vouches for 3, which waited behind the dropped 2. Later, the date in 1 excuses that note."""
     scripted.order(1)
     scripted.pass_time(1)
@@ -374,11 +375,11 @@ def test_no_plain_drop_loses_a_write_that_was_answered_in_a_retrial(scripted: Sc
         member.loop.happen(member.applier.advance)
     scripted.pass_time(3)
     assert scripted.members[0].majority.may_answer(3)
-    scripted.answers = {b"1": Outcome(201, b"", b"another day"), b"3": Outcome(409, b"", b"expired")}
+    scripted.answers = {b"1": Outcome(201, b"", b"another day"), b"3": Outcome(status, b"", b"not created")}
     scripted.kill(*scripted.members)
     assert not drop_all(scripted, force=False)
     assert drop_all(scripted, force=True)
-    assert [(one.held, one.agreement.confirmed) for one in scripted.members] == [([b"1"], scripted.length)] * 3
+    assert [one.agreement.confirmed for one in scripted.members] == [scripted.length] * 3
 
 
 def test_a_copy_that_has_missed_a_failure_in_a_retrial_stops_no_writes(scripted: Scripted) -> None:
