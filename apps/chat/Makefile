@@ -20,7 +20,7 @@ build: $(INSTALLED) $(INTERPRETERS) $(PAGE) ## all that runs
 servers: ## what the classic deployment runs on
 	../../.ci/ensure $(SERVERS)
 
-test: build ## all tests, real servers included (TESTS=... names some, SERVERS=... what they need; MARKS=long: the long cases)
+test: build ## all but the long cases, real servers included (TESTS=... names some, SERVERS=... what they need; MARKS=long: the long cases)
 	$(if $(TESTS),,../../.ci/ensure chromium-headless-shell)
 	../../.ci/ensure $(SERVERS)
 	$(NPM) test

@@ -16,7 +16,7 @@ SECONDS = 3.0
 """Long enough for a new leader to be elected and to lead."""
 
 KINDS = ("leader cut off", "leader deaf", "bridge", "all parted", "leader flapping", "all lossy", "leader half-open")
-"""One scenario of each kind."""
+"""What the gate has time for. Slow, narrow and refused links are among the long cases."""
 
 
 @pytest.mark.parametrize("name", gate_runs(*KINDS, of=SCENARIOS))

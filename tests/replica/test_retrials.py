@@ -379,7 +379,8 @@ def test_no_plain_drop_loses_a_write_that_was_answered_in_a_retrial(scripted: Sc
     scripted.kill(*scripted.members)
     assert not drop_all(scripted, force=False)
     assert drop_all(scripted, force=True)
-    assert [one.agreement.confirmed for one in scripted.members] == [scripted.length] * 3
+    held = [b"1", b"3"] if status < 400 else [b"1"]
+    assert [(one.held, one.agreement.confirmed) for one in scripted.members] == [(held, scripted.length)] * 3
 
 
 def test_a_copy_that_has_missed_a_failure_in_a_retrial_stops_no_writes(scripted: Scripted) -> None:

@@ -1,4 +1,4 @@
-"""Each server and each service of the classic deployment is stopped and started once: nothing accepted is lost.
+"""Servers and services of the classic deployment are stopped and started once: nothing accepted is lost.
 
 Unlike in the replicated deployment, much stands still meanwhile; docs/deployments.md tells what.
 """
@@ -18,7 +18,7 @@ CLIENTS = 20
 STOPPED_SECONDS = 2.0
 CALM_SECONDS = 1.0
 ON_THE_WAY = ("PostgreSQL", "Kafka", "web-1", "router-1")
-"""The parts that every message passes."""
+"""Some parts that messages pass. The long case stops all of them."""
 
 
 @pytest.mark.timeout(400)
