@@ -13,12 +13,12 @@ from tests.replica.parts import Request, command, http
 
 from outlive import limits
 from outlive.errors import Misbehaviour, StorageBroken
-from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN
+from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.broken_off import broken_off
 from outlive.replica.difference import CHANCE, CLOCK, Difference
 from outlive.replica.drill_verdict import INCOMPLETE, INDEX_NOT_STORED, RESTARTED, DrillReport, no_result, what_happens
 from outlive.replica.samples import ANSWER, NO_ANSWER, Samples
-from outlive.replica.sessions import SessionTable
+from outlive.replica.sessions import FAILED_BEFORE, SessionTable
 from outlive.types import Outcome
 
 
@@ -209,6 +209,19 @@ async def test_a_refusal_has_to_keep_its_status(drilled: Drilled, statuses: list
     drilled.service.answer, drilled.errors = refuse_10, {10: 409}
     assert (await drilled.report([number for number in ALL if number != 10])).result == result
     assert (await drilled.report(ALL[20:])).result == "parted", "it explains no difference in the state"
+
+
+async def test_a_refusal_that_was_left_out_stays_out_after_large_answers(
+    drilled: Drilled, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a drop, 10 would succeed. The ledger has its 409, so `errors` lacks it, and its session is pushed out."""
+    monkeypatch.setattr(limits, "SESSION_BYTES_MAX", 2000)
+    sessions = SessionTable()
+    sessions.store(10, command(10), FAILED_BEFORE)
+    sessions.store(11, command(11), Outcome(200, b"", b""), shared_bytes=1700)
+    assert len(sessions) == 1
+    drilled.sessions = list(sessions.dump())
+    assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
 
 
 async def test_an_answer_may_rest_on_a_failure_whose_success_is_forgotten(

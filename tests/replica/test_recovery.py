@@ -22,11 +22,11 @@ from tests.replica.parts import (
 
 from outlive import limits
 from outlive.replica.answers import SAID_503, AnswerDigest, to_request
-from outlive.replica.apply import FAILED_BEFORE
 from outlive.replica.broken_off import BAD_UPSTREAM, broken_off
 from outlive.replica.heartbeat import Heartbeat
 from outlive.replica.notes import Resume
 from outlive.replica.peers import CODEC, Answers
+from outlive.replica.sessions import FAILED_BEFORE
 from outlive.replica.voters import Voters
 from outlive.types import Outcome, ReplicaId, Slot
 

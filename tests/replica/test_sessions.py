@@ -11,7 +11,7 @@ from outlive import limits
 from outlive.errors import StorageBroken
 from outlive.replica import sessions
 from outlive.replica.letters import letter
-from outlive.replica.sessions import EXECUTE, KEY_REUSED, WINDOW_EXPIRED, SessionTable, Verdict
+from outlive.replica.sessions import EXECUTE, FAILED_BEFORE, KEY_REUSED, WINDOW_EXPIRED, SessionTable, Verdict
 from outlive.types import Command, Index, Outcome, ReplicaId
 
 OTHER = b"o" * 16
@@ -344,3 +344,15 @@ def test_the_letter_by_which_a_failed_copy_is_forgiven_is_not_pushed_out() -> No
     for index in range(1, limits.LETTERS_MAX + 2):
         table.keep(letter(index, command(index), "alone"))
     assert [*table.letters][:2] == [1, 3]
+
+
+@pytest.mark.usefixtures("small", "tight")
+def test_that_a_command_was_left_out_is_known_for_the_whole_window() -> None:
+    table = SessionTable()
+    table.store(1, command(1), FAILED_BEFORE)
+    fill(table, 2, 4, size=4000)
+    table = SessionTable.load(table.dump())
+    assert table.find(command(1).request_id) is None
+    assert table.outcomes()[1] == FAILED_BEFORE
+    fill(table, 5, 5)
+    assert 1 not in table.outcomes()

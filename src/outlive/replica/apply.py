@@ -39,7 +39,7 @@ from outlive.replica.histories import EMPTY_LOG, extend_log_digest
 from outlive.replica.letters import Letter, letter, refusal_for
 from outlive.replica.majority import Majority
 from outlive.replica.notes import FOR_EVER, note_of
-from outlive.replica.sessions import EXECUTE, SessionTable, Verdict
+from outlive.replica.sessions import EXECUTE, FAILED_BEFORE, SessionTable, Verdict
 from outlive.replica.upstream import Upstream
 from outlive.storage.manifest import Facts
 from outlive.types import NO_BASE, Batch, Command, Index, Membership, Outcome, Slot, founding
@@ -60,14 +60,6 @@ OUTCOME_FORGOTTEN = problem(
     "outcome_unknown",
     "The request was executed, but its answer is not known here any more",
     "ask another replica, or look at its effect; it will not be executed again",
-)
-
-
-FAILED_BEFORE = problem(
-    502,
-    "failed_before",
-    "The request failed when it was first executed",
-    "it may have had an effect before it failed; to try again, use a new key",
 )
 
 

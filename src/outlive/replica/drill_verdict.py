@@ -33,14 +33,14 @@ from outlive import limits
 from outlive.errors import DISK_FAULTS, Misbehaviour, OutliveError, StorageBroken
 from outlive.ordering import Delivered
 from outlive.replica.answers import TRY_LATER, makes_good
-from outlive.replica.apply import FAILED_BEFORE, OUTCOME_FORGOTTEN
+from outlive.replica.apply import OUTCOME_FORGOTTEN
 from outlive.replica.broken_off import is_broken_off, service_status
 from outlive.replica.difference import DAMAGE, Difference, summary
 from outlive.replica.letters import MISSING_STATE, request_line
 from outlive.replica.misread import STORED_OTHERWISE
 from outlive.replica.omissions import ONE_BY_ONE_MAX, choose
 from outlive.replica.samples import ANSWER, NO_ANSWER
-from outlive.replica.sessions import SessionTable
+from outlive.replica.sessions import FAILED_BEFORE, SessionTable
 from outlive.replica.stand_in import Replay, StandIn, commands_of
 from outlive.storage.snapshot_file import Snapshot
 from outlive.types import Index, Outcome

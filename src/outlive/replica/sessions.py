@@ -76,6 +76,12 @@ class Verdict(NamedTuple):
 EXECUTE = Verdict(None)
 
 
+FAILED_BEFORE = problem(
+    502,
+    "failed_before",
+    "The request failed when it was first executed",
+    "it may have had an effect before it failed; to try again, use a new key",
+)
 KEY_REUSED = problem(
     422,
     "key_reused",
@@ -120,7 +126,13 @@ class _LetterSlice(msgspec.Struct, frozen=True, array_like=True, tag=3, forbid_u
     undone: dict[ReplicaId, Index] = {}
 
 
-_Slice = _SessionSlice | _BurialSlice | _KeySlice | _LetterSlice
+class _LeftOutSlice(msgspec.Struct, frozen=True, array_like=True, tag=4, forbid_unknown_fields=True):
+    """Commands that were left out, and whose sessions are gone; oldest first."""
+
+    rows: list[Index]
+
+
+_Slice = _SessionSlice | _BurialSlice | _KeySlice | _LetterSlice | _LeftOutSlice
 _slice_encoder = msgspec.msgpack.Encoder()
 _slice_decoder = msgspec.msgpack.Decoder(_Slice)
 _LENGTH = struct.Struct(">I")
@@ -138,6 +150,9 @@ class SessionTable:
         self._burials: deque[Burial] = deque()
         self._keys = Tombstones()
         """Clients' keys that were used and whose outcome is gone."""
+        self._left_out: deque[Index] = deque()
+        """Commands within the window that were left out, and whose sessions are gone. A drill has to leave them out
+        too, and of a 4xx the ledger does not tell that."""
         self.letters: dict[Index, Letter] = {}
         """Dead letters, oldest first."""
         self.dealt_with: dict[Index, None] = {}
@@ -188,6 +203,8 @@ class SessionTable:
             self._evict()
         while self._burials and self._burials[0][0] <= index:
             del self._tombstones[self._burials.popleft()[1]]
+        while self._left_out and self._left_out[0] <= index - limits.SESSION_WINDOW:
+            self._left_out.popleft()
 
     @property
     def halt(self) -> Letter | None:
@@ -212,7 +229,8 @@ class SessionTable:
 
     def outcomes(self) -> dict[Index, Outcome]:
         """Return what came of each command that is remembered."""
-        return {session.index: session.outcome for session in self._sessions.values()}
+        stored = {session.index: session.outcome for session in self._sessions.values()}
+        return dict.fromkeys(self._left_out, FAILED_BEFORE) | stored
 
     def dump(self) -> Iterator[bytes]:
         """Copy the table now, and yield the copy in slices, to be encoded wherever the iterator is taken.
@@ -221,7 +239,7 @@ class SessionTable:
         different indices have most of them in common.
         """
         letters = _LetterSlice([*self.letters.values()], [*self.dealt_with], self.undone.copy())
-        return _slices(self._sessions.copy(), self._burials.copy(), self._keys.blocks(), letters)
+        return _slices(self._sessions.copy(), self._burials.copy(), self._keys.blocks(), letters, [*self._left_out])
 
     @classmethod
     def load(cls, data: Iterable[bytes]) -> SessionTable:
@@ -239,7 +257,7 @@ class SessionTable:
         table._keys = Tombstones(keys)
         return table
 
-    def _add(self, part: _SessionSlice | _BurialSlice | _LetterSlice) -> None:
+    def _add(self, part: _SessionSlice | _BurialSlice | _LetterSlice | _LeftOutSlice) -> None:
         if isinstance(part, _SessionSlice):
             self._sessions.update(part.rows)
             self._order.extend(request_id for request_id, _ in part.rows)
@@ -248,6 +266,8 @@ class SessionTable:
             self.letters = {letter.index: letter for letter in part.rows}
             self.dealt_with = dict.fromkeys(part.dealt_with)
             self.undone = part.undone
+        elif isinstance(part, _LeftOutSlice):
+            self._left_out.extend(part.rows)
         else:
             self._tombstones.update((request_id, until) for until, request_id in part.rows)
             self._burials.extend(part.rows)
@@ -260,6 +280,8 @@ class SessionTable:
         request_id = self._order.popleft()
         session = self._sessions.pop(request_id)
         self._bytes -= session.weight
+        if session.outcome == FAILED_BEFORE:
+            self._left_out.append(session.index)
         if session.fingerprint:
             self._keys.add(request_id)
         else:
@@ -268,7 +290,11 @@ class SessionTable:
 
 
 def _slices(
-    sessions: dict[bytes, Session], burials: deque[Burial], keys: list[bytes], letters: _LetterSlice
+    sessions: dict[bytes, Session],
+    burials: deque[Burial],
+    keys: list[bytes],
+    letters: _LetterSlice,
+    left_out: list[Index],
 ) -> Iterator[bytes]:
     """Yield the table in slices, each with its length before it."""
     for _, rows in itertools.groupby(sessions.items(), lambda row: row[1].index // limits.SESSION_SLICE):
@@ -279,6 +305,8 @@ def _slices(
         yield _frame(_KeySlice(block))
     if letters.rows or letters.dealt_with or letters.undone:
         yield _frame(letters)
+    if left_out:
+        yield _frame(_LeftOutSlice(left_out))
 
 
 def _frame(part: _Slice) -> bytes:

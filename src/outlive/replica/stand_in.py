@@ -29,7 +29,7 @@ from outlive.consensus.core import Change
 from outlive.errors import Misbehaviour
 from outlive.ordering import Delivered, OrderingStatus
 from outlive.replica.answers import TRY_LATER, AnswerDigest, is_lasting_refusal, without_fields
-from outlive.replica.apply import FAILED_BEFORE, Applied, Applier
+from outlive.replica.apply import Applied, Applier
 from outlive.replica.broken_off import is_broken_off, service_status
 from outlive.replica.difference import Difference, first_difference, gravest_differences
 from outlive.replica.drivers import StateDriver
@@ -40,6 +40,7 @@ from outlive.replica.recovery import Recovery
 from outlive.replica.restore import Restorer
 from outlive.replica.samples import ANSWER, Probed, Samples
 from outlive.replica.service import Service
+from outlive.replica.sessions import FAILED_BEFORE
 from outlive.replica.starter import Starter
 from outlive.replica.upstream import Upstream
 from outlive.storage.manifest import Facts
