@@ -1,10 +1,12 @@
 """A wrong read counts against a version of the service and its snapshots, until the operator ignores it."""
 
+import asyncio
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
-from tests.replica.parts import TinyService, http, raw
+from tests.replica.parts import Request, TinyService, http, raw
 from tests.storage.made import CLUSTER, made
 
 from outlive.replica.difference import Difference
@@ -14,6 +16,7 @@ from outlive.replica.drivers import HttpDriver
 from outlive.replica.misread import KeptMisread, Misread, merge
 from outlive.replica.read_back import ReadBack
 from outlive.replica.samples import ANSWER, NO_ANSWER, Samples, place_of
+from outlive.storage.manifest import Sample
 from outlive.storage.snapshots import SnapshotStore
 
 WRONG = Misread("one", Difference("GET /notes/1", ANSWER, ""))
@@ -75,6 +78,31 @@ async def test_the_state_of_a_dying_service_proves_no_loss(
     doubt = await read_back.check(snapshot, lambda: is_dying)
     assert doubt is not None
     assert (doubt.certain, doubt.unread) == (not is_dying, is_dying)
+
+
+@pytest.mark.parametrize("is_known", [False, True])
+async def test_a_read_without_an_answer_gets_the_hint_of_a_wrong_one(
+    service: TinyService, tmp_path: Path, is_known: bool
+) -> None:
+    """Its handler raises after the restore. If the version is known for that, no kill needs to be ruled out."""
+    head, kept = b"GET /notes/1 HTTP/1.1\r\nHost: x\r\n", KeptMisread(tmp_path / "misread.json", "one", [])
+    snapshot = made(SnapshotStore(tmp_path / "snapshots", CLUSTER), 1, version="one")
+    snapshot.manifest = msgspec.structs.replace(snapshot.manifest, samples=(Sample(head, b"?"),))
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("GET /state"):
+            writer.write(http(b"".join(snapshot.service()), 200))
+        else:
+            writer.close()
+
+    if is_known:
+        kept.learn(WRONG)
+    unused: Any = None
+    service.answer, driver = answer, HttpDriver(service.address, "/state", "/state")
+    doubt = await ReadBack(driver, Samples(service.address), unused, "one", kept).check(snapshot, lambda: False)
+    assert doubt is not None
+    assert "--snapshot-ignore 'GET /notes/*, its answer'" in doubt.why
+    assert doubt.unread != is_known
 
 
 def test_a_merge_loses_none_to_one_that_is_ignored_by_now(tmp_path: Path) -> None:

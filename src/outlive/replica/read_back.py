@@ -79,8 +79,9 @@ class ReadBack(NamedTuple):
             why = f"a start from a snapshot changes {read}; {report.why}" if read else report.why
             return Doubt(why, certain=False, lacking=lacking)
         if read and read.at == NO_ANSWER:
-            why = f"unless somebody has ended the service, {not_taken_back(read).why}"
-            return Doubt(why, certain=False, lacking=lacking, unread=True)
+            wrong = not_taken_back(msgspec.structs.replace(read, at=ANSWER))  # so its hint is that of a drill
+            why = f"a sample read got no answer; unless somebody has ended the service, {wrong.why}"
+            return Doubt(why, certain=False, lacking=lacking, unread=not lacking)
         if read:
             report = not_taken_back(read)
         report = self.note_and_review(report, snapshot)

@@ -71,7 +71,8 @@ READ_LOST = problem(
     503,
     "not_ready",
     "The service behind this replica gave no answer that may be passed on",
-    "it has ended, hung up, or is being rebuilt; try again, or ask another replica, unless this read is what ends it",
+    "it has ended, hung up, or is being rebuilt; try again, or ask another replica; if only this read fails, its"
+    " handler may raise or end the service: see `outlive logs`",
     retryable=True,
     retry_after=1,
 )
