@@ -11,7 +11,7 @@ from outlive.sim.clock import TICK, Clock, Transcript
 from outlive.sim.invariants import Invariants, digests
 from outlive.sim.loop import Loop
 from outlive.sim.rules_paxos import PaxosRules
-from outlive.sim.service import READ, WARM_UP_TICKS_MAX, Handler, Program, State, Surroundings, cut, write_call
+from outlive.sim.service import READ, WARM_UP_TICKS_MAX, Code, Handler, Program, State, Surroundings, cut, write_call
 from outlive.sim.swarm import Fault, Faults
 from outlive.types import Call, ReplicaId, founding
 
@@ -30,7 +30,7 @@ class Bench(asyncio.Protocol):
         self.clock = Clock()
         self.faults = Faults(1, {Fault[name]: rate for name, rate in rates.items()})
         judge = Invariants(founding({}), PaxosRules)
-        surroundings = Surroundings(self.clock, random.Random(seed), self.faults, judge, Transcript(self.clock))
+        surroundings = Surroundings(self.clock, random.Random(seed), self.faults, judge, Transcript(self.clock), Code())
         self.deaths = 0
         self.program = Program(ME, State(), surroundings, self.died, lambda: True)
         loop = Loop(ME, self.clock, random.Random(1), 0.0, lambda *_: self.connection(), self.fail)  # type: ignore
@@ -114,7 +114,7 @@ def test_an_answer_may_be_drawn_by_chance() -> None:
 
 def test_until_the_operator_mends_that() -> None:
     bench = Bench()
-    bench.program.surroundings.faults.is_chance_mended = True
+    bench.program.surroundings.code.is_chance_mended = True
     assert len({*bench.ask(*(delivered(write_call(n, Handler.GUESSES), n) for n in (1, 2)))}) == 1
 
 

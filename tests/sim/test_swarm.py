@@ -1,6 +1,6 @@
 """What a seed brings, and the dice."""
 
-from outlive.sim.swarm import RATES, Fault, Faults, draw
+from outlive.sim.swarm import RATES, UNREPEATABLE, Fault, Faults, draw
 
 
 def test_a_seed_always_brings_the_same_and_another_seed_something_else() -> None:
@@ -13,7 +13,13 @@ def test_swarms_differ_in_size_and_switch_every_fault_on_and_off() -> None:
     assert {swarm.replicas for swarm in swarms} == {1, 2, 3, 5}
     for fault in RATES:
         brought = sum(fault in swarm.rates for swarm in swarms)
-        assert brought == 200 if fault is Fault.CHUNK_DAMAGED else 30 < brought < 90, fault
+        assert brought == 200 if fault is Fault.CHUNK_DAMAGED else 25 < brought < 90, fault
+
+
+def test_replays_never_go_otherwise_after_a_power_cut() -> None:
+    cut = [swarm for swarm in map(draw, range(200)) if Fault.POWER_CUT in swarm.rates]
+    assert cut
+    assert not any(fault in swarm.rates for swarm in cut for fault in UNREPEATABLE)
 
 
 def test_rates_stay_within_their_bounds() -> None:

@@ -272,7 +272,7 @@ class Invariants:
         for number, (index, told) in self._told.items():
             status, body = told
             place = places.get(number)
-            kept = UNCLEAR in body or (body == b"%d" % place if place else status != DONE)
+            kept = UNCLEAR in body or (body.rstrip() == b"%d" % place if place else status != DONE)
             require(kept, "answers are those of the history", "write", number, "at", index, told, "is", place)
         order = [number for _, number in sorted((index, number) for number, (index, _) in self._told.items())]
         known = [places[number] for number in order if number in places]

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from outlive.consensus.core import Core, Persist, Recovered
 from outlive.errors import Broken, IdentityRefused
 from outlive.sim.clock import TICK, UNITS_PER_SECOND, Clock, Transcript
+from outlive.sim.developer import Developer
 from outlive.sim.disk import Disk, Image
 from outlive.sim.invariants import Invariants
 from outlive.sim.network import Network
@@ -260,5 +261,6 @@ class Surroundings(NamedTuple):
     faults: Faults
     swarm: Swarm
     program_surroundings: ProgramSurroundings
+    developer: Developer
     machines: dict[ReplicaId, Machine]
     """All that ever were."""

@@ -23,6 +23,9 @@ CALL_UNITS_MAX = 30
 """A call usually takes up to 1.5 ms."""
 SLOW_TICKS_MAX = 40
 WARM_UP_TICKS_MAX = 10
+TIMER_TICKS_MAX = 10
+STRICT_EVERY = 20
+"""A strict version refuses the writes whose numbers are multiples of this."""
 CLOSING_UNITS_MAX = 20
 """The other end learns within 1 ms that a connection was closed."""
 
@@ -42,6 +45,8 @@ class Handler(enum.StrEnum):
     """Never answers."""
     GUESSES = "guesses"
     """Answers something drawn by chance."""
+    ENDS_LATER = "ends-later"
+    """Answers, and sets a timer that ends the process."""
 
 
 FAULTS = {
@@ -50,6 +55,7 @@ FAULTS = {
     Handler.ENDS: Fault.POISON,
     Handler.HANGS: Fault.HANGS,
     Handler.GUESSES: Fault.CHANCE,
+    Handler.ENDS_LATER: Fault.ENDS_LATER,
 }
 """The faults that lie in the service's code, and so in a write."""
 
@@ -61,11 +67,13 @@ class State(msgspec.Struct, array_like=True):
     """All that the service knows."""
 
     index: Index = 0
-    """Of the last command."""
+    """Of the last command, unless a replay may leave that out."""
     executed: list[int] = []
     """The numbers of all writes, in order."""
     digest: bytes = b""
     """Of the same."""
+    timers: int = 0
+    """How many writes have set one. Later answers show it, so they change when such a write is undone."""
 
     def write(self, number: int) -> int:
         """Execute a write, and return how many there were."""
@@ -85,6 +93,16 @@ READ = Call(b"GET", b"GET / HTTP/1.1\r\nHost: service\r\n", b"")
 """A client's read: of the last command, and of the digest of all writes."""
 
 
+class Code(msgspec.Struct):
+    """The service as it is installed now. A process keeps the `wording` and `is_strict` that it was started with."""
+
+    wording: int = 0
+    """So many spaces follow the answer to a write."""
+    is_strict: bool = False
+    is_chance_mended: bool = False
+    outage_until: int = 0
+
+
 class Surroundings(NamedTuple):
     """What all programs of a world share."""
 
@@ -93,6 +111,7 @@ class Surroundings(NamedTuple):
     faults: Faults
     judge: Invariants
     transcript: Transcript
+    code: Code
 
 
 class Program(Process):
@@ -122,6 +141,7 @@ class Program(Process):
         self._on_end = on_end
         self._conversations: list[Conversation] = []
         self.borne = borne
+        self._wording, self.is_strict = surroundings.code.wording, surroundings.code.is_strict
         self.astray = False
         """It holds something else than the others."""
         warms_up = surroundings.faults.falls(Fault.WARM_UP)
@@ -162,8 +182,15 @@ class Program(Process):
             return 503, b"loading"
         if request.method != b"POST":  # a read, or the probe of an inquest
             return 200, b"%d %b" % (state.index, state.digest.hex().encode())
-        state.index = request.place
-        answer = self._write(int(request.body), Handler(request.target.partition(b"?")[2].decode()))
+        if world.faults.rate(Fault.OUTAGE) and world.clock.now < world.code.outage_until:
+            world.faults.hit(Fault.OUTAGE)
+            return 507, b"no room"
+        if self.is_strict and int(request.body) % STRICT_EVERY == 0:
+            return 422, b"not valid"
+        handler = Handler(request.target.partition(b"?")[2].decode())
+        if handler is not Handler.ENDS_LATER:
+            state.index = request.place
+        answer = self._write(int(request.body), handler)
         world.judge.executed.add(int(request.body))
         world.transcript.mark(self._me, "executes", state.digest)
         return answer
@@ -177,11 +204,15 @@ class Program(Process):
             self.astray = True
             return 200, b"%d" % len(state.executed)
         if handler is Handler.WRITES:
-            return 200, b"%d" % state.write(number)
+            return 200, b"%d%b%b" % (state.write(number), b" " * self._wording, b"\n" * state.timers)
         if handler is Handler.RAISES:
             return 500, b"Internal Server Error"
         if handler is Handler.GUESSES:
-            return 201, b"mended" if world.faults.is_chance_mended else b"%d" % world.rng.getrandbits(32)
+            return 201, b"mended" if world.code.is_chance_mended else b"%d" % world.rng.getrandbits(32)
+        if handler is Handler.ENDS_LATER:
+            state.timers += 1
+            world.clock.after(world.rng.randint(TICK, TIMER_TICKS_MAX * TICK), lambda: self.happen(self.kill))
+            return 202, b"accepted"
         if handler is Handler.ENDS:
             self.kill()
         elif handler is Handler.HANGS:

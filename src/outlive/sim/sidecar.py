@@ -13,9 +13,7 @@ from outlive.protocols.fields import HttpLimits
 from outlive.replica.checkpoints import Schedule
 from outlive.replica.desk import World
 from outlive.replica.majority import MajorityOptions
-from outlive.replica.notes import Resume, SetAside
 from outlive.replica.options import CopyOptions
-from outlive.replica.retrials import IN_A_REPLAY
 from outlive.replica.wiring import Copy, Saving
 from outlive.sim.child import Child, Driver
 from outlive.sim.judged import JudgedCodec, JudgedCore, JudgedSnapshots, judge_differences
@@ -97,18 +95,8 @@ class Sidecar:
         return self.copy.applier.point
 
     def see_to_letters(self) -> None:
-        """Decide what only an operator can: go on after an answer drawn by chance, set aside what nobody knows of.
-
-        A sole voter agrees with itself on such an answer, and no newcomer can repeat it. Then no drop helps, and the
-        operator mends the service.
-        """
-        rulings, halt = self.copy.majority.rulings, self.copy.applier.sessions.halt
-        if halt is not None:
-            dropped_in_vain = any(map(rulings.of, rulings.retrials))
-            self._machine.world.faults.is_chance_mended |= dropped_in_vain or halt.differing == IN_A_REPLAY
-            rulings.tell(Resume(halt.index))
-        if undecided := self.copy.majority.suspects.undecided:
-            rulings.tell(SetAside(undecided, has_retrial=True))
+        """Have the developer look at this replica."""
+        self._machine.world.developer.see_to_letters(self.copy)
 
     def kill(self) -> None:
         """End the process as SIGKILL does, and its child with it."""

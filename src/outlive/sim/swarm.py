@@ -6,6 +6,7 @@ run with every fault at once never reaches the states that one fault alone would
 
 import enum
 import random
+from collections.abc import Iterable
 from typing import NamedTuple
 
 
@@ -112,6 +113,14 @@ class Fault(enum.StrEnum):
     """One execution of a write whose answer is drawn by chance."""
     DRIVER_FAILS = "driver-fails"
     """One time that a service did not give or take its state."""
+    ENDS_LATER = "ends-later"
+    """One execution of a write that ends the service a moment after its answer."""
+    OUTAGE = "outage"
+    """One write that failed since something that all copies need was away, for up to 2 seconds."""
+    REWORDED = "reworded"
+    """One new version of the service that does the same, and answers in other words."""
+    STRICTER = "stricter"
+    """One new version of the service that refuses some of the writes which the old one took."""
 
 
 RATES: dict[Fault, tuple[float, float]] = {
@@ -175,11 +184,23 @@ RATES: dict[Fault, tuple[float, float]] = {
     Fault.CHANCE: (0.002, 0.005),
     # per snapshot taken or restored
     Fault.DRIVER_FAILS: (0.1, 0.5),
+    # per write
+    Fault.ENDS_LATER: (0.001, 0.003),
+    # beginnings per tick
+    Fault.OUTAGE: (1 / 600, 1 / 200),
+    Fault.REWORDED: (1 / 600, 1 / 200),
+    Fault.STRICTER: (1 / 600, 1 / 200),
 }
 """The least and the highest rate a seed may draw for each fault."""
 
+UNREPEATABLE = (Fault.ENDS_LATER, Fault.OUTAGE, Fault.REWORDED, Fault.STRICTER)
+"""Those by which a replay goes otherwise than the first time, at all copies.
+
+They never come with a power cut. That may take the last second of answers, which only a replay can bring back."""
+
 ODD = frozenset(
     {
+        *UNREPEATABLE,
         *(Fault.CLOSES_SILENTLY, Fault.LOST_CALL, Fault.BROKEN_ANSWER, Fault.WARM_UP, Fault.ASTRAY),
         *(Fault.CUTS_OFF, Fault.POISON, Fault.HANGS, Fault.CHANCE),
     }
@@ -188,6 +209,7 @@ ODD = frozenset(
 
 EVERY_COPY = frozenset(
     {
+        *UNREPEATABLE,
         *(Fault.RAISES, Fault.CUTS_OFF, Fault.POISON, Fault.HANGS, Fault.CHANCE, Fault.ASTRAY, Fault.WARM_UP),
         *(Fault.DRIVER_FAILS, Fault.SNAPSHOT_DAMAGED, Fault.HELICAL, Fault.ROLLED_BACK, Fault.TRANSFER_CUT),
     }
@@ -241,7 +263,9 @@ class Swarm(NamedTuple):
 def draw(seed: int) -> Swarm:
     """Draw the options of `seed`, always the same."""
     rng = random.Random(f"swarm {seed}")
-    drawn = {fault: rng.uniform(*rates) for fault, rates in RATES.items() if rng.random() < FAULT_SHARE}
+    drawn = _draw_rates(rng, [fault for fault in RATES if fault not in UNREPEATABLE])
+    if Fault.POWER_CUT not in drawn:
+        drawn |= _draw_rates(random.Random(f"replays {seed}"), UNREPEATABLE)
     clients, safety_ticks, commands = rng.choice((10, 15, 40)), rng.randint(300, 700), rng.randint(400, 480)
     think_ticks = clients * safety_ticks // commands
     return Swarm(
@@ -271,6 +295,10 @@ def draw(seed: int) -> Swarm:
     )
 
 
+def _draw_rates(rng: random.Random, faults: Iterable[Fault]) -> dict[Fault, float]:
+    return {fault: rng.uniform(*RATES[fault]) for fault in faults if rng.random() < FAULT_SHARE}
+
+
 def draw_for_files(seed: int) -> Swarm:
     """Draw the options for a service that is replicated by its files: three replicas begin."""
     drawn, rng = draw(seed), random.Random(f"files {seed}")
@@ -296,8 +324,6 @@ class Faults:
         self._dice = {fault: random.Random(f"{fault} {seed}") for fault in rates}
         self._rates = dict(rates)
         self.hits = dict.fromkeys(rates, 0)
-        self.is_chance_mended = False
-        """The operator has changed the service, so that it draws no more answers by chance."""
 
     def rate(self, fault: Fault) -> float:
         """Return the rate of `fault` as it is now, 0 if this seed does not bring it."""
@@ -321,6 +347,11 @@ class Faults:
             return False
         self.hit(fault)
         return True
+
+    def end(self, *faults: Fault) -> None:
+        """End these faults for good."""
+        for fault in faults:
+            self._rates.pop(fault, None)
 
     def heal(self) -> None:
         """End all faults for good."""

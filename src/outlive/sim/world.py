@@ -22,16 +22,18 @@ from outlive.sim.altered import altered
 from outlive.sim.clients import Client
 from outlive.sim.clients import Surroundings as Callers
 from outlive.sim.clock import TICK, Clock, Transcript
+from outlive.sim.developer import Developer
 from outlive.sim.disk import Disk
 from outlive.sim.invariants import Invariants
 from outlive.sim.machine import Kit, Machine, Surroundings
 from outlive.sim.nemesis import Nemesis
 from outlive.sim.network import Network
 from outlive.sim.rot import Rot
+from outlive.sim.service import Code, Program
 from outlive.sim.service import Surroundings as ProgramSurroundings
 from outlive.sim.sidecar import Sidecar
-from outlive.sim.swarm import Fault, Faults, Swarm
-from outlive.sim.violation import Violation
+from outlive.sim.swarm import UNREPEATABLE, Fault, Faults, Swarm
+from outlive.sim.violation import Violation, require
 from outlive.types import ReplicaId, founding
 
 IN_MEMORY = "/dev/shm"  # noqa: S108 - a directory of its own is made there
@@ -39,6 +41,8 @@ IN_MEMORY = "/dev/shm"  # noqa: S108 - a directory of its own is made there
 
 HEALED_TICKS_MAX = round(60 / TICK_SECONDS)
 """A minute: a snapshot that nobody sent whole is asked for again after 5 to 10 s, and a replica may need several."""
+REPLAYED_TICKS_MAX = round(300 / TICK_SECONDS)
+"""The same where replays go otherwise. A copy gives up only after many starts, and each letter is dropped in turn."""
 
 
 class Report(NamedTuple):
@@ -87,9 +91,11 @@ class World:
         self._founding = founding({ReplicaId(number): f"host{number}:7000" for number in range(1, swarm.replicas + 1)})
         self.judge = Invariants(self._founding, kit.rules)
         self.machines: dict[ReplicaId, Machine] = {}
-        programs = ProgramSurroundings(self.clock, self._rng, self._faults, self.judge, self.transcript)
+        programs = ProgramSurroundings(self.clock, self._rng, self._faults, self.judge, self.transcript, Code())
+        self.developer = Developer(programs, random.Random(f"developer {swarm.seed}"), self._programs)
         self._surroundings = Surroundings(
-            *(kit, self._network, self.judge, self.transcript, self.clock, self._faults, swarm, programs, self.machines)
+            *(kit, self._network, self.judge, self.transcript, self.clock, self._faults, swarm),
+            *(programs, self.developer, self.machines),
         )
         self._lasting = contextlib.ExitStack()
         """What ends with the world."""
@@ -103,9 +109,8 @@ class World:
             Fault.REMOVED: self.admin.remove,
             Fault.UNLAWFUL: self.admin.ask_unlawful,
         }
-        self.nemesis = Nemesis(
-            self.machines, self._network, self.clock, self._rng, self._faults, self.rot.strikes | changes
-        )
+        strikes = self.rot.strikes | changes | self.developer.strikes
+        self.nemesis = Nemesis(self.machines, self._network, self.clock, self._rng, self._faults, strikes)
         self._healed = False
         self._begun = 0
         """Writes that clients have begun."""
@@ -178,7 +183,8 @@ class World:
         for client in self._clients:
             client.hurry()
         self._clients += [self._probe(machine) for machine in self._members()]
-        deadline = self.clock.now + HEALED_TICKS_MAX * TICK
+        needs_replays = any(map(self._faults.hits.get, UNREPEATABLE))
+        deadline = self.clock.now + (REPLAYED_TICKS_MAX if needs_replays else HEALED_TICKS_MAX) * TICK
         while not self._at_rest():
             if self.clock.now >= deadline:
                 raise Violation("the healed make progress", self._unrest())
@@ -187,8 +193,10 @@ class World:
     def _judge_end(self) -> None:
         """Judge what is left when all is done."""
         self.judge.on_end({machine.me: machine.disk.image for machine in self._members()})
-        programs = {machine.me: machine.program for machine in self._members()}
-        self.judge.on_histories({me: program.state.executed for me, program in programs.items() if program is not None})
+        states = {machine.me: machine.program.state for machine in self._members() if machine.program is not None}
+        timers = {me: state.timers for me, state in states.items()}
+        require(len({*timers.values()}) == 1, "copies end equal", "timers", timers)
+        self.judge.on_histories({me: state.executed for me, state in states.items()})
 
     def _probe(self, machine: Machine) -> Client:
         """Let one more client write and read at one replica."""
@@ -206,6 +214,9 @@ class World:
     def _members(self) -> list[Machine]:
         machines = (self.machines[member] for member in self.judge.membership.members)
         return [machine for machine in machines if not machine.gone]
+
+    def _programs(self) -> list[Program]:
+        return [machine.program for machine in self.machines.values() if machine.program is not None]
 
     def _sidecars(self) -> list[Sidecar]:
         return [machine.sidecar for machine in self._members() if machine.sidecar is not None]

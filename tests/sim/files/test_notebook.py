@@ -7,7 +7,7 @@ from outlive.sim.clock import Clock, Transcript
 from outlive.sim.files.notebook import Notebook
 from outlive.sim.invariants import Invariants
 from outlive.sim.rules_paxos import PaxosRules
-from outlive.sim.service import Request, Surroundings
+from outlive.sim.service import Code, Request, Surroundings
 from outlive.sim.swarm import Faults
 from outlive.types import ReplicaId, founding
 
@@ -15,7 +15,7 @@ from outlive.types import ReplicaId, founding
 def test_a_kill_loses_nothing(tmp_path: Path) -> None:
     clock = Clock()
     judge = Invariants(founding({}), PaxosRules)
-    world = Surroundings(clock, random.Random(1), Faults(1, {}), judge, Transcript(clock))
+    world = Surroundings(clock, random.Random(1), Faults(1, {}), judge, Transcript(clock), Code())
     for number in range(1, 60):
         notebook = Notebook(ReplicaId(1), tmp_path, world, lambda: None)
         assert notebook.serve(Request(b"POST", b"/", 0, b"%d" % number)) == (200, b"%d" % number)

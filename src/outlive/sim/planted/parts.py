@@ -11,13 +11,16 @@ from outlive.consensus.core import Send
 from outlive.ordering import embedded
 from outlive.ordering.embedded import EmbeddedOrdering
 from outlive.ordering.history import History
+from outlive.replica.agreement import Agreement
 from outlive.replica.apply import Applier
 from outlive.replica.broken_off import BAD_UPSTREAM
 from outlive.replica.checkpoints import Checkpoints
 from outlive.replica.chunk_requests import ChunkRequests
 from outlive.replica.desk import AnswerDesk
 from outlive.replica.failures import Failures
+from outlive.replica.notes import Resume
 from outlive.replica.reads import Read, Reads
+from outlive.replica.rulings import Rulings
 from outlive.replica.sessions import EXECUTE, SessionTable, Verdict
 from outlive.sim.altered import altered
 from outlive.sim.disk import Image
@@ -150,6 +153,23 @@ async def _record_every_failure(self: Failures) -> str:
 
 RECORDS_EVERY_FAILURE = Altered(Failures, {"judge_calls": _record_every_failure})
 """A call that was lost with its service counts as refused by it."""
+
+# --- dead letters ----------------------------------------------------------------------------------------------------
+
+
+def _refuse_no_drop(self: Rulings, note: Resume) -> bool:
+    return False
+
+
+def _excuse_as_lost(self: Agreement, first: Index, last: Index, *, lost: bool) -> None:
+    _excuse(self, first, last, lost=True)
+
+
+_excuse = Agreement.excuse
+DROPS_WITHOUT_FORCE = Altered(Rulings, {"ignores": _refuse_no_drop})
+"""A plain drop has writes go on, though most copies refuse one that was acknowledged."""
+EXCUSES_ANY_STATUS = Altered(Agreement, {"excuse": _excuse_as_lost})
+"""Where another body is accepted, a success may become a refusal too."""
 
 
 # --- machines --------------------------------------------------------------------------------------------------------

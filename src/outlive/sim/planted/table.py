@@ -89,6 +89,7 @@ def _files(
 
 _ONCE = "each write is in once"
 _DIFFER = "copies differ only where a service fails"
+_HISTORY = "answers are those of the history"
 _READS = "reads are linearizable"
 _VOUCHES = "what vouches is durable"
 _TELLS = "a promise tells every vote"
@@ -176,9 +177,15 @@ PLANTED: Mapping[str, Planted] = {
     ),
     "lost calls recorded as refused": _part(
         parts.RECORDS_EVERY_FAILURE,
-        *(_DIFFER, "answers are those of the history"),
+        *(_DIFFER, _HISTORY),
         faults={Fault.SERVICE_KILLED: 1 / 30},
     ),
+    "drop loses a write without force": _part(
+        parts.DROPS_WITHOUT_FORCE, _HISTORY, faults={Fault.STRICTER: 1 / 100}
+    )._replace(alone=True),
+    "drop excuses any status": _part(
+        parts.EXCUSES_ANY_STATUS, _HISTORY, faults={Fault.STRICTER: 1 / 100, Fault.REWORDED: 1 / 100}
+    )._replace(alone=True),
     # Others, each for an invariant that the list does not reach.
     "promise forgotten": _paxos(paxos.ForgetsItsPromise, "promises are kept"),
     "votes forgotten": _paxos(paxos.ForgetsItsVotes, _TELLS, "deliveries are durable at a quorum"),
@@ -249,6 +256,8 @@ TRIED_FIRST: Mapping[str, int] = {
     "reads by an old barrier": 7,
     "lost pieces of snapshots not asked for again": 2,
     "lost calls recorded as refused": 11,
+    "drop loses a write without force": 8,
+    "drop excuses any status": 5,
     "promise forgotten": 4,
     "files: reign": 6,
     "files: chosen": 7,
