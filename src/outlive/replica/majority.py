@@ -212,7 +212,6 @@ class Majority:
         self.agreement.reported = self.rulings.reported
         self.rulings.on_ruled = self._on_ruled
         self.rulings.on_retrial = self._on_retrial
-        self.rulings.on_excused = lambda first, last, lost: self.agreement.excuse(first, last, lost=lost)
 
     def restart(self, point: Slot, index: Index, membership: Membership, sessions: SessionTable) -> None:
         """The service holds what was ordered up to `point`, and goes on from there."""

@@ -64,9 +64,8 @@ class Rulings:
 
     `on_ruled` is told of a command that reports or an operator set aside, but not of the later ones that a halt
     refuses. A halt for an `Unrepeatable` starts after that note, where no copy has been yet, so it is not told at all.
-    `on_excused` is told between which ones only the agreed statuses count any more, and whether what they did may be
-    lost; `on_snapshots_invalid` between which ones each copy's snapshots are its own; and `on_retrial` from and up to
-    where all copies execute the log anew.
+    `on_snapshots_invalid` is told between which commands each copy's snapshots are its own, and `on_retrial` from and
+    up to where all copies execute the log anew. Answers that no longer bind go straight to `Agreement.excuse`.
     """
 
     def __init__(
@@ -80,7 +79,6 @@ class Rulings:
         self.on_ruled: Callable[[Index], None] = lambda index: None
         self.on_report: Callable[[Report], None] = lambda report: None
         """Told of each report in the log, once that is judged."""
-        self.on_excused: Callable[[Index, Index, bool], None] = lambda first, last, lost: None
         self.on_snapshots_invalid: Callable[[Index, Index], None] = lambda first, last: None
         self.on_retrial: Callable[[Index, Index], None] = lambda first, last: None
         self.on_undone_before_log: Callable[[Index], None] = lambda at: None
@@ -300,7 +298,7 @@ class Rulings:
             log.error("a command can't be undone here: the log starts after it", index=index, hint=STAYS_AWAY)
             self.on_undone_before_log(at)
         self._set_aside(Ruling(index, "operator"))
-        self.on_excused(index, at - 1, True)  # this comes last, since it erases the command's own answer
+        self._agreement.excuse(index, at - 1, lost=True)  # this comes last, since it erases the command's own answer
 
     def _on_unrepeatable(self, at: Index, note: Unrepeatable) -> None:
         """Decide what follows when a copy can't give an agreed answer again.
@@ -332,7 +330,7 @@ class Rulings:
             self.on_snapshots_invalid(note.equal_until + 1, at)
         excusable = [one.index for one in self.unable.values() if one.replica in voters.voters and not one.undone]
         if len(voters.voters) - len(excusable) < voters.majority:
-            self.on_excused(min(excusable), at, False)
+            self._agreement.excuse(min(excusable), at, lost=False)
 
     def _resume(self, at: Index, index: Index, *, for_good: bool) -> None:
         """Take writes again that were refused because of the command at `index`.
@@ -351,7 +349,7 @@ class Rulings:
             self._disowned = None
         self.unable = {replica: unable for replica, unable in self.unable.items() if unable.index != index}
         if since := self.halts.end(at, index):
-            self.on_excused(since, at - 1, lost)
+            self._agreement.excuse(since, at - 1, lost=lost)
             if self.halts.in_force is None:
                 self.retrials[at] = Retrial(since, at, self._agreement.executed)
                 self.on_retrial(since, at - 1)
