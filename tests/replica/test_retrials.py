@@ -11,7 +11,18 @@ from tests.replica.scripted import Scripted
 from tests.replica.three import ONE, THREE, TWO, Three
 
 from outlive import limits
-from outlive.replica.answers import DIGEST_BYTES, NOT_EXECUTED, SAID_503, UNKNOWN, without_fields
+from outlive.replica.answers import (
+    DIGEST_BYTES,
+    NOT_EXECUTED,
+    SAID_503,
+    UNKNOWN,
+    AnswerDigest,
+    excused,
+    is_undone,
+    matches,
+    to_retrial,
+    without_fields,
+)
 from outlive.replica.majority import RETRIED
 from outlive.replica.notes import FOR_EVER, NEVER, Resume, SetAside, note_command
 from outlive.replica.retrials import IN_A_REPLAY, Retrial
@@ -72,6 +83,30 @@ def test_the_first_command_that_is_answered_otherwise_than_agreed_is_named() -> 
             retrial.take(place, command(place), answer)
     assert retrial.changed is not None
     assert retrial.changed.command.body == b"5"
+
+
+def note_digest(statuses: list[int], body: bytes) -> bytes:
+    """Return the digest of the note after a retrial with these answers."""
+    digest_of, retrial = AnswerDigest(()), Retrial(1, len(statuses) + 1, 0)
+    for index, status in enumerate(statuses, 1):
+        retrial.take(index, command(index), digest_of(Outcome(status, b"", body)))
+    assert retrial.outcome is not None
+    return to_retrial(retrial.statuses, digest_of(retrial.outcome))
+
+
+@pytest.mark.parametrize(
+    ("then", "now"), [([200] * 89, [422] * 89), ([201] * 3, [401, 403, 422]), ([200, 409], [409, 200])]
+)
+def test_an_excused_note_still_binds_each_status(then: list[int], now: list[int]) -> None:
+    """The sum of the statuses, or its remainder, would not tell these apart."""
+    agreed, reworded, refused = note_digest(then, b"old"), note_digest(then, b"new"), note_digest(now, b"old")
+    on_record = excused(agreed, lost=False)
+    assert not matches(reworded, agreed)
+    assert not is_undone(agreed, reworded, ())
+    assert matches(reworded, on_record)
+    assert not matches(refused, on_record)
+    assert is_undone(on_record, refused, ())
+    assert matches(refused, excused(on_record, lost=True))
 
 
 # --- together --------------------------------------------------------------------------------------------------------

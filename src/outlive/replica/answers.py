@@ -27,7 +27,7 @@ A digest may tell less than all that. Then it agrees with all that are the same 
     it has               made by            for
     no fields            `without_fields`   copies that ignore different fields
     only its `Location`  `only_location`    a redirect that was given before the ignored fields were changed
-    only a status        `excused`          an answer that nobody can give again
+    only a status        `excused`          an answer that nobody can give again; of a retrial, a hash of its statuses
     nothing: UNKNOWN     see below
 
 So it takes `matching_count` to compare with the ledger. Votes are counted by `==`, once `Agreement._count` has brought
@@ -83,6 +83,9 @@ answered to it does not hold. Only the note that ends a retrial has an answer (s
 
 _BROKEN_OFF = _NO_REQUEST + b"it broke off"
 """In place of the hashes of fields and body."""
+_RETRIAL, _STATUSES = (299).to_bytes(2, "big"), slice(8, 12)
+"""The status of the note that ends a retrial, and the half of its body's place that has a hash of the statuses.
+A service that answers 299 is held to that half too, so another body takes a forced drop."""
 _SERVER_ERROR = (500).to_bytes(2, "big")
 """A digest starts with its status, so those of a 5xx sort after this."""
 
@@ -219,6 +222,11 @@ def to_request(request_id: bytes, digest: bytes) -> bytes:
     return digest if digest >= _SERVER_ERROR else digest[_STATUS] + _nonzero(request_id) + digest[_FIELDS.start :]
 
 
+def to_retrial(statuses: bytes, digest: bytes) -> bytes:
+    """Return the digest of the note that ends a retrial. The hash of its `statuses` still binds once it is excused."""
+    return _RETRIAL + digest[_STATUS.stop : _STATUSES.start] + statuses[_STATUSES] + digest[_STATUSES.stop :]
+
+
 def _nonzero(hashed: bytes) -> bytes:
     """Return the first two bytes, but never two zeros."""
     return hashed[:2] if hashed[0] or hashed[1] else b"\0\1"
@@ -338,6 +346,8 @@ def is_undone(agreed: bytes, ours: bytes, parts: Iterable[str]) -> bool:
     A form is answered with a redirect either way, to the login page if it was refused. `parts` name what `ours` has.
     They are empty if that answer was not kept. Any other redirect then counts, which is the careful side.
     """
+    if agreed.startswith(_RETRIAL):
+        return _only_status(agreed) != _only_status(ours)
     if 300 <= status_of(agreed) == client_status(ours) < 400:
         may_be_a_cookie = agreed[_BODY] == ours[_BODY] and "set-cookie" in map(str.lower, parts)
         return _lead_apart(agreed, ours) or not may_be_a_cookie
@@ -391,8 +401,13 @@ def _excused(digest: bytes, *, lost: bool) -> bytes:
     if broke_off(digest) and not lost:
         return digest  # or it would count in one form in a retrial, and in another in the replays after that
     if is_error(digest) or digest == NOT_EXECUTED or not lost:
-        return digest[_STATUS] + _ONLY_STATUS
+        return _only_status(digest)
     return UNKNOWN
+
+
+def _only_status(digest: bytes) -> bytes:
+    statuses = digest[_STATUSES] if digest.startswith(_RETRIAL) else b""
+    return (digest[_STATUS] + _NO_FIELDS + statuses).ljust(DIGEST_BYTES, b"\0")
 
 
 def of_other_requests(one: bytes, other: bytes) -> bool:
@@ -440,8 +455,8 @@ def _agree(one: bytes, other: bytes) -> bool:
     """Say whether two digests match. A part that one of them has lost, or was excused from, is not compared."""
     if one == other or UNKNOWN in (one, other):
         return True
-    if _ONLY_STATUS in (one[_STATUS_BYTES:], other[_STATUS_BYTES:]):
-        return one[_STATUS] == other[_STATUS]
+    if one == _only_status(one) or other == _only_status(other):
+        return _only_status(one) == _only_status(other)
     if one[_STATUS] != other[_STATUS] or one[_BODY] != other[_BODY] or _lead_apart(one, other):
         return False
     return _lacks_fields(one) or _lacks_fields(other)

@@ -37,6 +37,7 @@ from outlive.replica.answers import (
     is_weakened,
     may_be_transient,
     status_of,
+    to_retrial,
 )
 from outlive.replica.answers_directory import LEDGER, LEFT_OUT, REPORTS
 from outlive.replica.broken_off import broken_off
@@ -443,8 +444,9 @@ class Majority:
         retrial = self.rulings.retrials.get(index)
         if retrial is None or self.rulings.of(index) is not None:
             return Verdict(NOTED)
-        outcome = retrial.outcome
-        return Verdict(NOTED, digest=UNKNOWN) if outcome is None else Verdict(outcome, digest=self.digest_of(outcome))
+        if (outcome := retrial.outcome) is None:
+            return Verdict(NOTED, digest=UNKNOWN)
+        return Verdict(outcome, digest=to_retrial(retrial.statuses, self.digest_of(outcome)))
 
     def answered(self, index: Index) -> Answered | None:
         """Return what this copy answered to a command, if that is not agreed yet, or has only just been."""

@@ -16,7 +16,8 @@ Say that 8 and 9 wait behind an undecided 7, which an operator drops by a note a
 
 A former success that fails now is on record as a failure once 10 is agreed (`Majority._keep_new_failures`), at the
 copies that saw it fail. One that missed the retrial and succeeds there differs at 10, and stays away.
-The ledger has no successes from 7 to 9. If one gets another status later, so does 10, and it counts as undone.
+The ledger has no successes from 7 to 9, so the digest of 10 has a hash of their statuses (`to_retrial`). No plain drop
+excuses that part. If one gets another status later, 10 counts as undone.
 
 If no majority gives one answer at 10, that note is set aside, and writes are refused. The answers to 8 and 9 stay held.
 The next drop, at 11, begins a retrial of 7 to 10. So it is if the note is set aside for another reason, by a halt that
@@ -28,12 +29,10 @@ A copy still stands by an answer that it gave before the drop and that is not ag
 from hashlib import blake2b
 from typing import NamedTuple
 
-from outlive.replica.answers import DIGEST_BYTES, UNKNOWN, differing_part, status_of, without_fields
+from outlive.replica.answers import DIGEST_BYTES, UNKNOWN, differing_part, excused, without_fields
 from outlive.types import Command, Index, Outcome
 
 IN_A_REPLAY = "their answers in a replay"
-_STATUSES = 89
-"""A note has one of so many. No two statuses that are in common use lie a multiple of this apart."""
 
 
 class Changed(NamedTuple):
@@ -57,7 +56,7 @@ class Retrial:
         """The service was started anew, and stands at `index`."""
         self._is_whole = index < self.first
         self._answers = bytearray()
-        self._statuses = 0
+        self._statuses = blake2b(digest_size=DIGEST_BYTES)
         self._all, self._without_fields = blake2b(digest_size=DIGEST_BYTES), blake2b(digest_size=DIGEST_BYTES)
         self.changed: Changed | None = None
 
@@ -71,7 +70,7 @@ class Retrial:
             self.changed = Changed(command, differing_part(answer, agreed, ()))
         self._is_whole = answer != UNKNOWN
         self._answers += answer
-        self._statuses += status_of(answer)
+        self._statuses.update(without_fields(excused(answer, lost=False)))
         self._all.update(answer)
         self._without_fields.update(without_fields(answer))
 
@@ -85,9 +84,13 @@ class Retrial:
         """All answers as one; None if this copy does not know them all, since it began with a snapshot after `first`.
 
         What differs only in fields shows in a field: copies may for a while leave out other ones.
-        The status tells the sum of all statuses. If the note is excused later, only that guards the successes.
         """
         if not self._is_whole:
             return None
         head, body = b"Answers: " + self._all.hexdigest().encode(), self._without_fields.hexdigest().encode()
-        return Outcome(200 + self._statuses % _STATUSES, head, body)
+        return Outcome(200, head, body)
+
+    @property
+    def statuses(self) -> bytes:
+        """A hash of them all. If the note is excused later, only that guards the successes."""
+        return self._statuses.digest()
