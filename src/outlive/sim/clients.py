@@ -2,7 +2,7 @@
 
 A call that is refused, or not answered in time, is tried again at a replica drawn anew; a write keeps its number, which
 is its Idempotency-Key. Such a key is good for as long as replicas remember it: past that the client is told so, and
-never knows what came of its write. What any client was told is never forgotten: `Invariants` holds later answers to it.
+never knows what came of its write. The first answer to each call goes to `Invariants`, which holds later calls to it.
 """
 
 import random

@@ -3,6 +3,9 @@
 A new version executes the old log, as with `--keep-log`. The developer is careless, and drops any letter at any
 replica without looking at the cause. Outlive has to refuse such a drop if it would lose an acknowledged write.
 Before forcing a drop, the developer mends the service for good, as the refusal asks.
+
+`Admin` calls `see_to_letters` every few ticks, through a replica's `Sidecar`. The notes go straight into the log, so
+only the log's refusals apply (`Rulings.ignores`), and not the further ones of `ops/deadletters.py`.
 """
 
 import random
@@ -70,9 +73,9 @@ class Developer:
     # --- dead letters ------------------------------------------------------------------------------------------------
 
     def see_to_letters(self, copy: Copy) -> None:
-        """Look at one replica, and send the notes that `outlive deadletter drop` would send there."""
+        """Look at one replica, and drop what it has."""
         rulings = copy.majority.rulings
-        if undecided := copy.majority.suspects.undecided:
+        if (undecided := copy.majority.suspects.undecided) > copy.majority.agreement.agreed:
             rulings.tell(SetAside(undecided, has_retrial=True))
         elif rulings.fatal is not None:
             self._mend()

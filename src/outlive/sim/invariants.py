@@ -32,7 +32,7 @@ DONE = 200
 """The status of a write that has changed the state."""
 
 SERVED = frozenset({DONE, 201, 500})
-"""Statuses that come from the service's code."""
+"""Statuses of the writes whose index a later read has to show. A replay may leave out those with any other."""
 
 UNCLEAR = b'"bad_upstream"'
 """Stands in the answer to a write of which the service may have executed anything."""

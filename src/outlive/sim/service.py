@@ -31,7 +31,7 @@ CLOSING_UNITS_MAX = 20
 
 
 class Handler(enum.StrEnum):
-    """What the service's code does with a write, at every copy."""
+    """What the service's code does with a write, at every copy. One that fails changes nothing, as README asks."""
 
     WRITES = "writes"
     """Appends the write's number, and answers how many there are."""

@@ -1,8 +1,8 @@
 """One world: a cluster, its network and disks, its clients and its nemesis, all drawn from one seed.
 
 A run has two phases, as TigerBeetle's simulator has. In the first, faults strike and only safety is asked for. Then the
-world heals, and the cluster has ten election timeouts to answer every call, to order a new write and to serve a read at
-every replica, and to bring all logs to the same end.
+world heals, and the cluster has a minute to answer every call, to order a new write and to serve a read at every
+replica, and to bring all logs to the same end. Where replays go otherwise, it has five.
 """
 
 import contextlib
