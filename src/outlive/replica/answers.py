@@ -6,7 +6,7 @@ that two digests tell which part differs.
     status    2 bytes, the number itself
     request   2 bytes of its id, which show whether two replicas have the same log; `to_request` adds them
     fields    4 bytes of BLAKE2b over the field lines, sorted by name; in a redirect, the first two are of `Location`
-    body      8 bytes of BLAKE2b
+    body      8 bytes of BLAKE2b; in the note that ends a retrial, the first four are of its statuses (`to_retrial`)
 
 An *error* is a refusal (4xx) or a server error (5xx). Of a refusal, fields and body are left out, and of a server
 error all but the status. A success that is `broken_off` has the service's status, and a mark for fields and body.
@@ -345,6 +345,7 @@ def is_undone(agreed: bytes, ours: bytes, parts: Iterable[str]) -> bool:
 
     A form is answered with a redirect either way, to the login page if it was refused. `parts` name what `ours` has.
     They are empty if that answer was not kept. Any other redirect then counts, which is the careful side.
+    The note that ends a retrial stands for all statuses in that.
     """
     if agreed.startswith(_RETRIAL):
         return _only_status(agreed) != _only_status(ours)

@@ -16,8 +16,8 @@ Say that 8 and 9 wait behind an undecided 7, which an operator drops by a note a
 
 A former success that fails now is on record as a failure once 10 is agreed (`Majority._keep_new_failures`), at the
 copies that saw it fail. One that missed the retrial and succeeds there differs at 10, and stays away.
-The ledger has no successes from 7 to 9, so the digest of 10 has a hash of their statuses (`to_retrial`). No plain drop
-excuses that part. If one gets another status later, 10 counts as undone.
+The ledger has no successes from 7 to 9, so the digest of 10 has a hash of their statuses (`to_retrial`). That part
+still binds if 10 is excused later. If one of them gets another status then, 10 counts as undone.
 
 If no majority gives one answer at 10, that note is set aside, and writes are refused. The answers to 8 and 9 stay held.
 The next drop, at 11, begins a retrial of 7 to 10. So it is if the note is set aside for another reason, by a halt that
