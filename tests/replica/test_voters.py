@@ -64,6 +64,18 @@ def test_one_of_three_can_be_replaced_while_a_command_has_no_majority() -> None:
         assert leader.spare_voters() == [FOUR]
 
 
+def test_no_second_voter_goes_while_an_open_command_would_rest_on_one_that_is_away() -> None:
+    """1, 4 and 5 may have agreed on it. If 1 never comes back, 2 and 3 could agree on nothing."""
+    with Crowd(5) as crowd:
+        crowd.away = {ONE}
+        crowd.pass_time(limits.PEER_AWAY_SECONDS + 1)
+        crowd.order(1)
+        leader = crowd.copies[TWO]
+        leader.execute()
+        crowd.let_vote(1, 2, 3, 4)
+        assert leader.spare_voters() == [ONE]
+
+
 def test_a_leader_that_has_not_read_the_last_change_lets_go_only_of_who_is_surely_spare() -> None:
     with Crowd() as crowd:
         crowd.order(2)

@@ -75,12 +75,13 @@ class Voters:
         """Say whether each answer that may have left is known to a majority of the `rest`, or was given by one of them.
 
         Most of one membership is never removed at once. So only commands from before the last change can be lost.
+        A voter that is away may never tell its answers. Each open command would then wait for an operator.
         """
         held = self._held_by_most(rest)
         if held >= self._changed_by:
             return True
         electorates = self._ahead.electorates_since(held + 1) if self._ahead.version == self._version else []
-        return bool(electorates) and not _are_most_gone(electorates, rest)
+        return bool(electorates) and not _are_most_gone(electorates, {*filter(self._peers.is_here, rest)})
 
     def _held_by_most(self, voters: set[ReplicaId]) -> Index:
         """Return the index up to which a majority of these voters has the agreed answers on disk."""
