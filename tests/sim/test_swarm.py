@@ -13,7 +13,8 @@ def test_swarms_differ_in_size_and_switch_every_fault_on_and_off() -> None:
     assert {swarm.replicas for swarm in swarms} == {1, 2, 3, 5}
     for fault in RATES:
         brought = sum(fault in swarm.rates for swarm in swarms)
-        assert brought == 200 if fault is Fault.CHUNK_DAMAGED else 25 < brought < 90, fault
+        least = 25 if fault in UNREPEATABLE else 30  # no seed with a power cut brings those
+        assert brought == 200 if fault is Fault.CHUNK_DAMAGED else least < brought < 90, fault
 
 
 def test_replays_never_go_otherwise_after_a_power_cut() -> None:
