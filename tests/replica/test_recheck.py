@@ -133,6 +133,18 @@ async def test_a_refusal_has_to_come_back_after_the_newest_snapshot_has_agreed(
     assert (found, len(copy.process.lives), warning(copy)) == (blamed, 3 + len(lives), "")
 
 
+async def test_a_later_difference_from_the_newest_snapshot_does_not_end_the_case(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The replay gets there before the recheck has seen that the first command agrees."""
+    copy.deliver(LAST + 1)
+    await copy.ready(LAST + 1)
+    monkeypatch.setattr(limits, "SWEEP_SECONDS", 0.3)
+    refused = OUTVOTED._replace(transient=True, parts=copy.majority.digest_of.parts(Outcome(200, b"", b"another")))
+    wrong = ((1, LAST), (2, LAST + 1), (3, LAST))
+    assert await outvote(copy, lambda life, name: (life, name) in wrong, refused) == ["POST /items"]
+
+
 async def test_a_service_that_stays_down_lets_go_of_the_log(copy: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "RECHECK_SECONDS_MAX", 0.2)
     await outvote_and_stay_down(copy)

@@ -7,7 +7,7 @@ the loss. So it first gets an early start: the one it had, or the oldest since t
     from the early start    from the newest snapshot    what follows
     it agrees               is not tried                it serves; with a `warning`, unless that was the start it had
     it differs again        it agrees                   the snapshots lack state: writes are refused, the log is kept
-    it differs again        it differs sooner           the same
+    it differs again        it differs sooner           the same; if either was a refusal, the case stays open
     it differs again        it differs there too        the snapshots are not the cause; `Rebuilds` goes on
     anything else           it agrees                   it serves, with a `warning`
 
@@ -115,21 +115,26 @@ class Recheck:
         else:
             self._blame_snapshots(case.trouble)
 
-    def take(self, trouble: Trouble) -> bool:
-        """Learn of a difference. Return True if the newest snapshot gets a try before it counts against the copy."""
+    def take(self, trouble: Trouble) -> str:
+        """Learn of a difference. Return which start gets a try before it counts against the copy; nothing if none.
+
+        The replay may have got past the case's command on its way here. So that is concluded first.
+        """
         self.close_if_agreed()
         if trouble.blame != "copy":
-            return False
+            return ""
         if (case := self._case) is None:
             self._open(trouble)
+        elif case.step == "leaving":
+            return ONCE_MORE  # a later difference does not take back that the newest snapshot has agreed
         elif self._newest_may_help(case, trouble):
             case.step = "came again" if _is_alike(case.trouble, trouble) else "went astray"
-            return True
+            return NEWEST_IS_NEXT
         elif case.step != "came again" or trouble.at == case.trouble.at:
             self._close(case, is_settled=self._restorer.newest_index < trouble.at == case.trouble.at)
         elif not (case.may_have_passed or trouble.transient):
             self._blame_snapshots(case.trouble)  # the early start had got past this other command
-        return False
+        return ""
 
     def prepare_start(self) -> None:
         """Have the next start be an early one, until one has told something: the service may load, or be killed."""

@@ -37,7 +37,7 @@ from outlive.replica.failures import Failures
 from outlive.replica.inquest import SEARCHING, Inquest
 from outlive.replica.majority import Trouble
 from outlive.replica.rebuilds import Rebuilds
-from outlive.replica.recheck import NEWEST_IS_NEXT, Recheck
+from outlive.replica.recheck import Recheck
 from outlive.replica.restore import Restorer
 from outlive.replica.service import Service
 from outlive.replica.starter import Starter, StateMode
@@ -268,8 +268,8 @@ class Recovery:
 
     def _count_difference(self, trouble: Trouble) -> str:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
-        if self.recheck is not None and self.recheck.take(trouble):
-            return f"{trouble.command}: {trouble.why}; {NEWEST_IS_NEXT}"
+        if self.recheck is not None and (next_start := self.recheck.take(trouble)):
+            return f"{trouble.command}: {trouble.why}; {next_start}"
         if trouble.blame == "request":
             self._reset_penalties()
         elif trouble.status == 503 and self._rebuilds.pause < limits.LOADING_SECONDS_MAX:
