@@ -1,12 +1,14 @@
 """After an operator had writes go on, copies that execute the log anew have to agree on what they answer now."""
 
+import asyncio
 from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
 import pytest
+from tests.replica.alone import Copy
 from tests.replica.court import Court
-from tests.replica.parts import command, until
+from tests.replica.parts import Request, command, http, until
 from tests.replica.scripted import Scripted
 from tests.replica.three import ONE, THREE, TWO, Three
 
@@ -434,3 +436,33 @@ def test_a_copy_that_has_missed_a_failure_in_a_retrial_stops_no_writes(scripted:
     scripted.pass_time(12)
     assert one.majority.rulings.halting is None
     assert three.agreement.confirmed < one.agreement.confirmed == scripted.length
+
+
+async def test_a_contract_service_that_ends_before_a_retrial_and_in_it_has_the_later_command_named(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It is emptied after each end at 3 and goes on after each at 1, so no two ends in a row are at one command."""
+    for name, seconds in (("SWEEP_SECONDS", 0.005), ("TICK_SECONDS", 0.005), ("REST_SECONDS", 0.2)):
+        monkeypatch.setattr(limits, name, seconds)
+    copy, stored, kills = Copy("contract"), [0], []
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body:
+            stored.append(int(request.fields["log-index"]))
+        if request.body in (b"1", b"3") and copy.majority.rulings.retrials:
+            kills.append(asyncio.create_task(copy.process.kill()))
+        else:
+            writer.write(http(b"" if request.body else b'{"index": %d}' % stored[-1]))
+
+    copy.tiny.answer, copy.process.forget = answer, lambda: stored.append(0)
+    copy.deliver(1, 2, 3)
+    copy.run()
+    try:
+        await copy.ready(3)
+        copy.majority.rulings.tell(SetAside(2, has_retrial=True))
+        await until(lambda: copy.majority.rulings.fatal, 20)
+        fatal = copy.majority.rulings.fatal
+        assert fatal is not None
+        assert fatal.index == 3
+    finally:
+        await copy.close()

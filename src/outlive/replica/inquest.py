@@ -11,7 +11,7 @@ do. Only a rest gives that, a time in which the service is sent nothing:
     halved      it did not: it rests after the middle one, and so on, until one command is left
     dummy       in place of that command it is sent a request that asks for nothing. A service that ends after so many
                 requests ends now. One that lives is rebuilt, since a handler may have taken the dummy for a write. A
-                `contract` service gets none: it would keep the effect, and it gets further with each start anyway
+                `contract` service gets none: it would keep the effect
     tested      it rests before that command, ever longer, in case it ends after some time. If it lives until it gets
                 the command, and ends then, DEATHS_MAX times in a row, that command is to blame. A faulty restore may
                 be why, so starts from before the snapshots that no drill has tried come first
@@ -80,6 +80,8 @@ class Inquest:
         """The commands after `_cleared`, up to `_last`, are under inquest."""
         self._ends = 0
         """How many lives in a row have ended soon after those."""
+        self._ended_on_the_way: Index = 0
+        """Where a `contract` service has last ended before those, if that was its last end."""
         self._dummy_at: Index = 0
         """The command in whose place the service has outlived a dummy."""
         self._dummy = 0
@@ -133,8 +135,16 @@ class Inquest:
             self._answered.append(self._applier.applied)
 
     def service_ended(self) -> None:
-        """Learn that the service has ended by itself. What the applier still has at the service counts as seen."""
+        """Learn that the service has ended by itself. What the applier still has at the service counts as seen.
+
+        Say that it ends soon after 5 to 9, and then soon after 7 to 12: 7 to 9 stay under inquest. Had the second end
+        come after 10 to 12, those would take their place. If it comes before the service gets any of 7 to 9 during a
+        search, no command is to blame.
+        """
         sent = self._applier.last_sent
+        self._ended_on_the_way = sent if self._is_on_the_way(sent) else 0
+        if self._ended_on_the_way:
+            return
         since = self._cleared if self.open else self._answered[0]
         cleared, last = max(self._cleared, since), min(self._last, sent)
         if cleared < last:
@@ -151,6 +161,15 @@ class Inquest:
         else:
             self._cleared, self._last = since, sent
             self._ends = 1 if since < sent else 0  # 0 if it was sent nothing during the last REST_SECONDS
+
+    def _is_on_the_way(self, sent: Index) -> bool:
+        """Say whether a `contract` service has ended before the commands under inquest, but further on than last time.
+
+        It goes on from there, so that end tells nothing of them. It comes by again whenever it is emptied, as after
+        each end in a retrial. If that counted, no two ends in a row would be after the same commands.
+        """
+        has_got_further = max(self._answered[0], self._ended_on_the_way) < sent <= self._cleared
+        return has_got_further and self._applier.majority.agreement.in_contract_state
 
     async def go_on(self) -> None:
         """Have the service outlive one more rest. If it ends, that is told to `service_ended`."""

@@ -23,6 +23,9 @@ If no majority gives one answer at 10, that note is set aside, and writes are re
 The next drop, at 11, begins a retrial of 7 to 10. So it is if the note is set aside for another reason, by a halt that
 begins at 9 or by an operator: no writes go on until a note has compared all that was answered anew.
 
+A `contract` service that restarts inside a retrial is emptied (`Starter._is_wrong`): its index does not tell old
+answers from new ones. It never gets the note, so that holds until it has stored an index after that.
+
 A copy still stands by an answer that it gave before the drop and that is not agreed yet, for only one of each counts.
 """
 
