@@ -256,6 +256,7 @@ def test_a_version_that_ends_at_each_start_is_given_up_with_its_exit_code(tmp_pa
     file.write_text(dump(msgspec.structs.replace(last, app=msgspec.structs.replace(last.app, command=["false"]))))
     (note,) = notes_on(replica)
     assert "does not come up: it ended with exit code 1" in note
+    assert f" - what it printed is in {replica.directory}/cross-check.log - " in note
 
 
 def test_a_later_snapshot_does_not_excuse_a_log_that_leads_elsewhere(tmp_path: Path) -> None:

@@ -116,6 +116,7 @@ def test_what_an_operator_has_to_see_to() -> None:
         f"r2 can't go on: command 7 is undecided, and requests may wait for it - {view.UNDECIDED_HINT}",
         f"dead letters: 2, see `outlive deadletter list`; {way_out}",
     ]
+    assert view.troubles([halted | {"writes_refused": "in other words"}, halted]) == view.troubles([halted])
     assert view.AFTER_KEEP_LOG not in view.troubles([halted | {"replays_other_version": True}]), "no old answer differs"
     changed = {"replays_other_version": True, "copies_differ": True}
     assert (view.troubles([halted | changed])[1], view.troubles([READY | changed])) == (view.AFTER_KEEP_LOG, [])

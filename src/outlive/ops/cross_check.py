@@ -23,6 +23,7 @@ from outlive.paths import exists
 from outlive.replica.drill import WORKSPACE
 from outlive.replica.drill_verdict import DrillReport
 from outlive.replica.misread import Misread
+from outlive.replica.stand_in import NOT_UP
 
 JOB: drill.Job = "cross-check"
 SECONDS_MAX = 30.0
@@ -198,7 +199,10 @@ async def _perform(
         for held in replica.held():
             os.link(held.path, home / WORKSPACE / held.path.name)
         async with asyncio.timeout(seconds):
-            return await drill.perform(config, home, JOB)
+            report = await drill.perform(config, home, JOB)
+        if NOT_UP in report.why:
+            return msgspec.structs.replace(report, why=f"{report.why} - what it printed is in {home}.log")
+        return report
     except TimeoutError:
         return DrillReport("unclear", f"that takes more than {seconds:g} s")
     finally:

@@ -55,10 +55,10 @@ NOT_BY_LOG = (
     " docs/snapshots.md, The cross-check; the log from before a deploy is in before-N"
 )
 CONVERTED_BEFORE = (
-    "the copies go on from the state that an earlier version made of the deployed snapshot, but a new member may"
-    " convert that anew - if you have changed how it is loaded since the deploy, run once with --trust log"
+    "a new member may start from an older version's snapshot, while the copies go on from later ones - if you have"
+    " changed how that snapshot is loaded, run once with --trust log"
 )
-TOO_SHORT = "; that does not help while a log starts after the deploy (%s): see docs/new-version.md"
+TOO_SHORT = "; that does not help while a log starts after that snapshot (%s): see docs/new-version.md"
 MISSED_VERSION = "has missed a change of version, so it is rebuilt; its directories are in the newest"
 UNKNOWN_VERSION = (
     "warning: %s can't be read, so that copy's version is unknown - if its disk was away at the last deploy, run"

@@ -256,8 +256,9 @@ def _drill(row: Row) -> Row:
 
 def troubles(rows: Sequence[Row]) -> list[str]:
     """What an operator has to see to, each in a line."""
-    refused = {row["writes_refused"]: None for row in rows if row.get("writes_refused")}
-    lines = [f"writes are refused: {why}" for why in refused]
+    halted = (row for row in rows if row.get("writes_refused"))
+    refused = {str(row.get("blocking_letters")): row["writes_refused"] for row in halted}  # replicas' words may differ
+    lines = [f"writes are refused: {why}" for why in dict.fromkeys(refused.values())]
     lines += [ONE_READER % row["name"] for row in rows if row.get("answers_all_reads") and not row.get("undecided")]
     may_be_new_code = any(row.get("replays_other_version") and row.get("copies_differ") for row in rows)
     if refused and may_be_new_code and not snapshots_may_lack_state(rows):

@@ -50,6 +50,7 @@ from outlive.types import NO_BASE, Base, Batch, Command, Index, Membership, Outc
 from outlive.wire import decode_batch
 
 ALONE = ReplicaId(0)
+NOT_UP = "a second copy of the service does not come up"
 STARTS_MAX = 3
 """A stand-in that is restarted more often without coming up is given up, or nobody would hear of it for minutes."""
 PROBE_SECONDS_MAX, RESTARTED_PROBE_SECONDS_MAX = 3.0, 10.0
@@ -343,7 +344,7 @@ class StandIn:
         service, restarts = self._service, self._service.restarts
         while applier.applied < end or recovery.state == "starting" or applier.majority.agreement.differs:
             if service.why_not_up and service.restarts - restarts > STARTS_MAX:
-                raise Misbehaviour(f"a second copy of the service does not come up: {service.why_not_up}")
+                raise Misbehaviour(f"{NOT_UP}: {service.why_not_up}")
             if running.done():
                 running.result()
             if restorer.failure:
