@@ -156,6 +156,17 @@ async def test_a_newest_snapshot_that_goes_wrong_sooner_is_blamed_too(copy: Copy
     assert await outvote(copy, lambda life, name: (life, name) in ((1, LAST), (2, 22))) == ["POST /items"]
 
 
+async def test_no_snapshot_is_blamed_for_a_service_that_took_none(copy: Copy) -> None:
+    wrong = [LAST, 3]
+
+    def differs(life: int, name: int) -> bool:
+        return wrong[:1] == [name] and bool(wrong.pop(0))
+
+    copy.keeper.refuse_put, copy.applier.due = 99, lambda before, after: False
+    assert await outvote(copy, differs) == []
+    assert (wrong, copy.majority.rulings.halting) == ([], None)
+
+
 async def test_a_service_that_is_killed_gets_its_early_start_again(copy: Copy) -> None:
     kills = []
 
@@ -256,6 +267,15 @@ async def test_the_next_sidecar_finds_the_case_until_the_log_has_its_result(copy
     copy.ordering.deliver(copy.ordering.proposed[-1])
     await until(lambda: not (copy.majority.directory / recheck.FILE_NAME).exists())
     assert copy.majority.rulings.halting
+
+
+async def test_a_case_whose_result_the_log_lacks_makes_no_room_for_another(copy: Copy) -> None:
+    copy.ordering.chooses = False
+    await outvote(copy, lambda life, name: (life, name) == (1, LAST))
+    assert copy.recovery.recheck is not None
+    copy.recovery.recheck.take(OUTVOTED._replace(at=LAST + 1))
+    copy.restorer.version = "another"
+    assert Recheck(copy.restorer, copy.majority).warning == "command 26 (POST /items): the body"
 
 
 async def test_another_version_only_warns_of_the_case(copy: Copy) -> None:

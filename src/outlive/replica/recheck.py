@@ -43,12 +43,19 @@ STARTS_MAX = 12
 """Enough for a service that loads for minutes. One that never gets to the command must not keep all logs for ever."""
 ONCE_MORE = "its refusal may have passed by itself, so the early start is tried once more"
 
-Step = Literal["early", "came again", "went astray", "leaving"]
+Step = Literal["early", "came again", "went astray", "leaving", "blamed"]
 """
-    early          the next start is the early one, or the present one is
-    came again     that has gone wrong at the same command, and in a like way; the newest snapshot is tried
-    went astray    it has gone wrong otherwise; the newest is tried, but can prove nothing
-    leaving        the newest has agreed, and its service is about to make room for one more early start
+    step          the start     it agrees at the command           it differs
+    early         the early     closed                             `came again` if alike, else `went astray`;
+                  one                                              closed if the newest snapshot can't help
+    came again    the newest    `blamed`; first `leaving` if the   there: closed; sooner: `blamed`, unless either
+                  snapshot      refusal `may_have_passed`          is a refusal
+    went astray   the same      closed                             closed
+
+    leaving       the service is about to make room for one more early start
+    blamed        the case stays until the log has its result, so that the next sidecar would find it
+
+If the service got no snapshot of its own version, `came again` proves as little as `went astray`.
 """
 
 
@@ -77,7 +84,6 @@ class Recheck:
         self._majority = majority
         self._file = majority.directory / FILE_NAME
         self._case: _Case | None = None
-        """The file is the same, but for one that has blamed the snapshots: that stays until writes are refused."""
         self._last_opened_at: Index = 0
         """A command gets one case. Otherwise `Rebuilds` might never see it differ twice."""
         self._loop = asyncio.get_running_loop()
@@ -97,23 +103,23 @@ class Recheck:
             self._up_at = self._loop.time()
             await asyncio.sleep(limits.SWEEP_SECONDS)
             self.close_if_agreed()
-            if self._case is None and self._majority.rulings.halting:
-                self._keep(None)
 
     def close_if_agreed(self) -> None:
         """Draw the conclusion, if the service has got past the command."""
         case, restorer = self._case, self._restorer
-        if case is None or self._majority.agreement.confirmed < case.trouble.at or case.step == "leaving":
+        if case is not None and case.step == "blamed" and not self._majority.rulings.is_disowning:
+            self._keep(None)
+        if case is None or self._majority.agreement.confirmed < case.trouble.at or case.step in ("leaving", "blamed"):
             return
         if (at := case.trouble.at) in self._majority.agreement.excuses:
             self._keep(None)
-        elif case.step != "came again" or not restorer.has_restored_own() or restorer.restored_index >= at:
+        elif not self._tries_own_snapshot(case) or restorer.restored_index >= at:
             self._close(case, is_settled=restorer.restored_index <= case.restored_index)
         elif case.may_have_passed:
             case.step, case.may_have_passed = "leaving", False
             self._majority.on_rebuild(Trouble(at, ONCE_MORE))
         else:
-            self._blame_snapshots(case.trouble)
+            self._blame_snapshots(case)
 
     def take(self, trouble: Trouble) -> str:
         """Learn of a difference. Return which start gets a try before it counts against the copy; nothing if none.
@@ -127,13 +133,15 @@ class Recheck:
             self._open(trouble)
         elif case.step == "leaving":
             return ONCE_MORE  # a later difference does not take back that the newest snapshot has agreed
+        elif case.step == "blamed":
+            return ""
         elif self._newest_may_help(case, trouble):
             case.step = "came again" if _is_alike(case.trouble, trouble) else "went astray"
             return NEWEST_IS_NEXT
-        elif case.step != "came again" or trouble.at == case.trouble.at:
+        elif not self._tries_own_snapshot(case) or trouble.at == case.trouble.at:
             self._close(case, is_settled=self._restorer.newest_index < trouble.at == case.trouble.at)
         elif not (case.may_have_passed or trouble.transient):
-            self._blame_snapshots(case.trouble)  # the early start had got past this other command
+            self._blame_snapshots(case)  # the early start had got past this other command
         return ""
 
     def prepare_start(self) -> None:
@@ -174,6 +182,10 @@ class Recheck:
             self._last_opened_at = case.trouble.at
             write_memo(self._file, case)
 
+    def _tries_own_snapshot(self, case: _Case) -> bool:
+        """Say whether this start can speak against the snapshots."""
+        return case.step == "came again" and self._restorer.has_restored_own()
+
     def _newest_may_help(self, case: _Case, trouble: Trouble) -> bool:
         """It can't if it is the early one, or would only skip the command."""
         restorer = self._restorer
@@ -187,9 +199,9 @@ class Recheck:
             self.warning = f"{case.trouble.command}: {case.trouble.why}"
             log.warning("this copy was outvoted, and has been restored since", what=self.warning)
 
-    def _blame_snapshots(self, trouble: Trouble) -> None:
+    def _blame_snapshots(self, case: _Case) -> None:
         """Refuse writes: each further one may overwrite something."""
-        self._case = None  # its file stays until the log has the result: see `watch`
+        case.step, trouble = "blamed", case.trouble
         hint = "if a GET changes state, that may be the cause instead: give it an ordered route"
         log.error("a snapshot seems to leave out state that most copies lack", index=trouble.at, hint=hint)
         self._restorer.on_state_missing(trouble.name)

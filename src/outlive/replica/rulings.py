@@ -208,6 +208,11 @@ class Rulings:
         command = note_command(note, self._new_id(), self._ahead.known, time_ms)
         return self._ordering.propose(encode_batch([encode_command(command)]), while_low=True)
 
+    @property
+    def is_disowning(self) -> bool:
+        """Whether the log has yet to get the last `disown`."""
+        return self._disowned is not None
+
     def disown_again(self) -> None:
         """Repeat the last `disown` if the log does not have it yet: a proposal may get lost."""
         if self._disowned is not None:
