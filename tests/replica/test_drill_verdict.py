@@ -1,6 +1,7 @@
 """What a drill finds of services that are honest, that draw by chance, that forget, or that don't take their state."""
 
 import asyncio
+import itertools
 import errno
 import random
 import time
@@ -80,6 +81,23 @@ async def test_passing_failures_count_though_later_answers_have_pushed_them_out(
     drilled.errors = {10: 500}
     assert await drilled.report([number for number in ALL if number != 10]) == DrillReport("passed")
     assert not troubles
+
+
+async def test_a_503_while_the_stand_in_loads_is_forgotten_with_that_start(
+    drilled: Drilled, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first command failed at the living copies. It succeeds here at the next start, and its session goes."""
+    monkeypatch.setattr(limits, "SESSION_BYTES_MAX", 2000)
+    is_loading = itertools.cycle((True, False))
+
+    async def load_at_every_other_start(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"%d" % (START + 1) and next(is_loading):
+            writer.write(http(b"", 503))
+        else:
+            await drilled.service.serve(request, writer)
+
+    drilled.service.answer, drilled.errors = load_at_every_other_start, {START + 1: 500}
+    assert await drilled.report([number for number in ALL if number != START + 1]) == DrillReport("passed")
 
 
 @pytest.mark.parametrize("status", [500, 429])

@@ -406,6 +406,7 @@ async def _told_index(starter: Starter) -> Index:
 
 def _keep_error(errors: dict[Index, Outcome], applied: Applied) -> None:
     """Remember a 4xx or 5xx, which large answers after it would push out of the session table."""
+    errors.pop(applied.index, None)  # that came from a service which has been rebuilt since
     if applied.outcome.status >= 400 and not applied.replayed:
         outcome = applied.outcome
         is_ours = outcome == FAILED_BEFORE or is_broken_off(outcome)
