@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 from tests.replica.alone import Copy
-from tests.replica.parts import batch_of, command, until
+from tests.replica.parts import Request, batch_of, command, http, until
 from tests.replica.three import ONE, THREE, TWO, Three, causes
 
 from outlive import limits
@@ -347,3 +347,28 @@ async def test_a_late_report_does_not_set_aside_what_peers_have_agreed_without_f
     three.start(THREE, first_life=False)
     await until(lambda: len(three.views[ONE].rulings.reported(1)) == 3)
     assert causes(three) == [None] * 3
+
+
+async def test_a_contract_service_rests_before_a_suspect_after_each_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It goes on where it stood. If the rest of an earlier life counted, an end by itself would pass for the trial."""
+    monkeypatch.setattr(limits, "REST_SECONDS", 0.5)
+    copy, loop, got_at = Copy("contract"), asyncio.get_running_loop(), []
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body:
+            got_at.append(loop.time())
+        writer.write(http(b'{"index": 0}'))
+
+    copy.tiny.answer = answer
+    copy.run()
+    try:
+        await copy.ready()
+        copy.majority.suspects.failed(1, "ended")
+        copy.deliver(1)
+        halfway = loop.time() + limits.REST_SECONDS / 2
+        await until(lambda: loop.time() > halfway)
+        await copy.process.kill()
+        await copy.ready(1)
+        assert got_at[-1] >= halfway + limits.REST_SECONDS
+    finally:
+        await copy.close()

@@ -64,7 +64,7 @@ class _Since(NamedTuple):
 class Suspects:
     """The commands that are in question at replica `me`. `file` keeps its reports.
 
-    All of it outlasts a rebuild, but for the waits (`reset`) and the trial (`end_trial`).
+    All of it outlasts a rebuild, but for the wait for an operator (`reset`), the rest and the trial (`end_trial`).
     """
 
     def __init__(self, me: ReplicaId, ordering: Ordering, agreement: Agreement, rulings: Rulings, file: Path) -> None:
@@ -113,13 +113,12 @@ class Suspects:
     # --- for the applier ---------------------------------------------------------------------------------------------
 
     def reset(self) -> None:
-        """Another service executes the log: before a suspect, it has to rest anew.
+        """Another service executes the log, so the wait until a command is `undecided` starts over.
 
-        The wait until a command is `undecided` starts over, too. That does not put it off for ever: after a failed
-        trial the copy is rebuilt once more, and then stands before the command. Only one that has answered it
-        before keeps trying, for its answer still counts.
+        That does not put it off for ever: after a failed trial the copy is rebuilt once more, and then stands before
+        the command. Only one that has answered it before keeps trying, for its answer still counts.
         """
-        self._held = self._next = _Since(0, 0.0)
+        self._next = _Since(0, 0.0)
 
     def let_in(self, index: Index) -> bool:
         """Let this copy answer a command, or have it wait until `on_news`. A suspect that is let in is on trial."""
@@ -194,11 +193,12 @@ class Suspects:
             self.try_report(first, cause)
 
     def end_trial(self) -> None:
-        """Learn that a new service is about to get its first command, so no suspect is on trial.
+        """Learn that a new service is about to get its first command, so no suspect is on trial, and it rests anew.
 
         A trial may have ended without `failed`, before its call was sent. This can't be part of `reset`: a `contract`
-        service is asked after that whether its trial has failed.
+        service is asked after that whether its trial has failed, and may go on without one.
         """
+        self._held = _Since(0, 0.0)
         index, self._trying = self._trying, 0
         if index in self._suspects and self._needs_no_trial(index):
             self.try_report(index, self._suspects[index])
