@@ -1,8 +1,8 @@
 """What a drill finds of services that are honest, that draw by chance, that forget, or that don't take their state."""
 
 import asyncio
-import itertools
 import errno
+import itertools
 import random
 import time
 from collections.abc import Callable
