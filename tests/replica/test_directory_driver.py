@@ -130,6 +130,12 @@ def test_a_link_to_a_loop_out_of_the_directory_is_no_state(place: Path) -> None:
         captured(DirectoryDriver(place))
 
 
+def test_a_loop_that_could_not_be_put_back_is_no_state(place: Path) -> None:
+    os.symlink(f"/{place}/link/..", place / "link")
+    with pytest.raises(Misbehaviour, match="a link out of its directory"):
+        captured(DirectoryDriver(place))
+
+
 def test_a_link_out_of_the_directory_is_no_state(place: Path) -> None:
     """It could not be put back, and by then the log would be gone."""
     (place / "config").symlink_to("../config")

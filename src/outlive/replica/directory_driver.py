@@ -146,11 +146,12 @@ def _set_attributes(path: Path, member: tarfile.TarInfo) -> None:
 def _target(link: Path, root: Path) -> str:
     """Return where a link leads, so that it does in another directory too. Raises Misbehaviour if that is elsewhere."""
     target = os.readlink(link)  # pathlib would tidy it, and some services keep data there
-    if (not os.path.isabs(target) and _leaves(link.parent, target, root)) or not _ends_inside(link, root):
+    inside = below(target, str(root))
+    leaves = inside is None if os.path.isabs(target) else _leaves(link.parent, target, root)
+    if leaves or not _ends_inside(link, root):
         raise Misbehaviour(
             f"the state holds a link out of its directory, to {target!r}", "have the service copy the file"
         )
-    inside = below(target, str(root))
     return target if inside is None else os.path.relpath(f"{root}{inside}", link.parent)
 
 
