@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from tests.replica.copies import Copy, Mesh, bodies
 from tests.replica.parts import Request, http, until
-from tests.storage.made import made
+from tests.storage.made import damage, made
 
 from outlive import limits
 from outlive.replica import recheck
@@ -21,13 +21,17 @@ LAST = 26
 OUTVOTED = Trouble(LAST, "the body", blame="copy", status=200, request=b"POST /items HTTP/1.1")
 
 
-@pytest.fixture
-async def copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Copy]:
-    """It has run from the beginning of the log, and has snapshots at 10 and 20."""
+@pytest.fixture(autouse=True)
+def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("SWEEP_SECONDS", "TICK_SECONDS", "CHECKPOINT_SETTLE_SECONDS", "BACKOFF_SECONDS_MIN"):
         monkeypatch.setattr(limits, name, 0.005)
     for name in ("SNAPSHOT_TELL_SECONDS", "BACKOFF_SECONDS_MAX"):
         monkeypatch.setattr(limits, name, 0.02)
+
+
+@pytest.fixture
+async def copy(tmp_path: Path) -> AsyncIterator[Copy]:
+    """It has run from the beginning of the log, and has snapshots at 10 and 20."""
     copy = Copy(1, tmp_path, Mesh(), depth=1)
     copy.run()
     for first in (1, 11):
@@ -165,6 +169,68 @@ async def test_no_snapshot_is_blamed_for_a_service_that_took_none(copy: Copy) ->
     copy.keeper.refuse_put, copy.applier.due = 99, lambda before, after: False
     assert await outvote(copy, differs) == []
     assert (wrong, copy.majority.rulings.halting) == ([], None)
+
+
+async def test_no_snapshot_is_blamed_if_the_early_one_is_the_only_sound_one(copy: Copy) -> None:
+    copy.ordering.trim(copy.ordering.base_at(10))
+    damage(copy.store.held[0].path)
+    copy.applier.due = lambda before, after: False
+    assert await outvote(copy, lambda life, name: (life, name) == (1, LAST)) == []
+    assert copy.majority.rulings.halting is None
+
+
+async def test_a_failure_that_the_early_start_left_out_is_named_and_no_snapshot_is_blamed(tmp_path: Path) -> None:
+    """It may have used up an id. Then the snapshot is right, and early starts would lose what it holds."""
+    copy = Copy(1, tmp_path, Mesh(), depth=1)
+
+    async def fail_at_5(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"5":
+            writer.write(http(b"", 500))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer = fail_at_5
+    copy.run()
+    try:
+        copy.deliver(*range(1, 11))
+        await copy.has_snapshot(10)
+        copy.applier.due = lambda before, after: False
+        copy.deliver(*range(11, LAST + 1))
+        await copy.ready(LAST)
+        assert await outvote(copy, lambda life, name: name == LAST and not copy.restorer.restored_index) == []
+        halts = copy.majority.rulings.halts
+        await until(lambda: halts.in_force)
+        assert (halts.omission_suspected, halts.snapshots_suspected) == (True, False)
+    finally:
+        await copy.close()
+
+
+@pytest.mark.parametrize(
+    ("status", "is_earlier_sound", "blamed"), [(200, True, ["POST /"]), (503, True, []), (200, False, [])]
+)
+async def test_going_back_blames_a_snapshot_only_if_the_earlier_start_has_made_the_difference(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch, status: int, is_earlier_sound: bool, blamed: list[str]
+) -> None:
+    """A 503 may have passed meanwhile. And without an earlier snapshot, it is the doubted one that has agreed."""
+    monkeypatch.setattr(limits, "LOADING_SECONDS_MAX", 0.02)
+    found: list[str] = []
+    copy.store.require_proofs()
+    copy.ordering.trim(copy.ordering.base_at(10))
+    if not is_earlier_sound:
+        damage(copy.store.held[1].path)
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"24" and not has_gone_back:
+            writer.write(http(b"another", status))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    has_gone_back, doubt = [], copy.store.doubt
+    monkeypatch.setattr(copy.store, "doubt", lambda snapshot: has_gone_back.append(doubt(snapshot)))
+    copy.keeper.answer, copy.restorer.on_state_missing = answer, found.append
+    await copy.process.kill()
+    await until(lambda: has_gone_back and copy.recovery.ready)
+    assert (found, bool(copy.restorer.failure)) == (blamed, bool(blamed))
 
 
 async def test_a_service_that_is_killed_gets_its_early_start_again(copy: Copy) -> None:

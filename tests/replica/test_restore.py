@@ -10,7 +10,7 @@ import pytest
 from structlog.testing import capture_logs
 from tests.replica.copies import Copy, Mesh, bodies
 from tests.replica.parts import ALONE, MemoryOrdering, Request, agreeing, batch_of, command, free_address, http, until
-from tests.storage.made import CLUSTER, made
+from tests.storage.made import CLUSTER, damage, made
 
 from outlive import limits
 from outlive.paths import matching
@@ -43,12 +43,6 @@ async def copy(tmp_path: Path) -> AsyncIterator[Copy]:
     copy = Copy(1, tmp_path, Mesh())
     yield copy
     await copy.close()
-
-
-def damage(path: Path, place: int = 0) -> None:
-    data = bytearray(path.read_bytes())
-    data[place] ^= 1
-    path.write_bytes(data)
 
 
 async def test_a_killed_service_comes_back_from_the_snapshot_and_the_log_behind_it(copy: Copy) -> None:

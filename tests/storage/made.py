@@ -1,6 +1,7 @@
 """Snapshots made by hand, for the tests of all rooms that deal in them."""
 
 from collections.abc import Iterable
+from pathlib import Path
 
 from outlive.storage.manifest import Facts, Manifest
 from outlive.storage.snapshot_file import Snapshot
@@ -37,3 +38,9 @@ def made(
         writer.write(one)
         writer.end_chunk()
     return writer.commit(Manifest(cluster, driver, facts(slot, index, membership), service, writer.end_part(), version))
+
+
+def damage(path: Path, place: int = 0) -> None:
+    data = bytearray(path.read_bytes())
+    data[place] ^= 1
+    path.write_bytes(data)

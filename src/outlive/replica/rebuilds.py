@@ -1,7 +1,7 @@
 """How often a copy that differs from the majority is rebuilt, before it gives up.
 
 One rebuild cures what was an accident. A service that fails where the others succeeded may only be loading, so it gets
-more time at each start. One that gives the same wrong answer each time may lack state, so it gets an earlier start.
+more time at each start. One that keeps differing, and not by chance, may lack state, so it gets an earlier start.
 A copy that still differs after that can't be kept the same, and tells the others.
 It is still tried every few seconds, and with the longest pause in between if it may be loading: the service may be
 mended, or an operator may accept what it does now.
@@ -36,7 +36,7 @@ class Rebuilds:
     """The differences of one copy since it was last ready."""
 
     def __init__(self, majority: Majority) -> None:
-        self.go_back: Callable[[Index, str], bool] = lambda command, request: False
+        self.go_back: Callable[[Index, str, int], bool] = lambda command, request, status: False
         """Has the copy start from before its snapshot, because of this request; False if it can't."""
         self.was_restored: Callable[[], bool] = lambda: False
         """Whether the service started from a snapshot that its own version took."""
@@ -107,7 +107,7 @@ class Rebuilds:
 
     def _goes_back(self, trouble: Trouble) -> bool:
         """An answer that is another one each time goes by chance, whatever the start."""
-        return not _moving_part(self._last, trouble) and self.go_back(trouble.at, trouble.name)
+        return not _moving_part(self._last, trouble) and self.go_back(trouble.at, trouble.name, trouble.status)
 
     def _give_up(self, trouble: Trouble) -> str:
         """Tell all replicas, and return what differs.
@@ -137,7 +137,10 @@ class Rebuilds:
 
 
 def _moving_part(one: Trouble, other: Trouble) -> str:
-    """Name the parts of an answer that are different each time; nothing if there is none, or it is the status."""
+    """Name the parts of an answer that show chance, since they are different each time.
+
+    Nothing shows it if the answers are equal, are to two commands, differ in their status, or were not kept.
+    """
     names = other.parts | one.parts if one.at == other.at else {}
     moving = [name for name in names if other.parts.get(name) != one.parts.get(name)]
     return "" if "status" in moving else listed(moving)

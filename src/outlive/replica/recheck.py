@@ -13,6 +13,9 @@ the loss. So it first gets an early start: the one it had, or the oldest since t
 
 The log is kept by way of `misread`, which also has all copies start early after the drop. Without drills there is none.
 
+If the early start has left out a failed command that the snapshot may hold, the snapshot may be the one that is right.
+Writes are refused then too, but nothing is held against it.
+
 A refusal of what the others accepted has to come from one more early start, after the newest has agreed. Otherwise a
 lock that was released between two starts would stop all writes.
 
@@ -29,7 +32,7 @@ import structlog
 
 from outlive import limits
 from outlive.replica.answers import TRY_LATER
-from outlive.replica.letters import MISSING_STATE
+from outlive.replica.letters import AFTER_AN_OMISSION, MISSING_STATE
 from outlive.replica.majority import Majority, Trouble
 from outlive.replica.memos import read_memo, remove_memo, write_memo
 from outlive.replica.restore import Restorer
@@ -42,6 +45,7 @@ NEWEST_IS_NEXT = "that was from an early start, so the newest snapshot is tried"
 STARTS_MAX = 12
 """Enough for a service that loads for minutes. One that never gets to the command must not keep all logs for ever."""
 ONCE_MORE = "its refusal may have passed by itself, so the early start is tried once more"
+OR_THE_EXPORT = "if that had changed nothing, look for state that the export forgets"
 
 Step = Literal["early", "came again", "went astray", "leaving", "blamed"]
 """
@@ -55,7 +59,8 @@ Step = Literal["early", "came again", "went astray", "leaving", "blamed"]
     leaving       the service is about to make room for one more early start
     blamed        the case stays until the log has its result, so that the next sidecar would find it
 
-If the service got no snapshot of its own version, `came again` proves as little as `went astray`.
+The newest snapshot may be damaged or refused. `came again` proves as little as `went astray` unless the service got one
+of its own version, and a later one than at the early start.
 """
 
 
@@ -72,6 +77,10 @@ class _Case(msgspec.Struct):
     step: Step = "early"
     starts: int = 0
     """Of the service and of the sidecar, since the case was opened."""
+    early_index: Index = 0
+    """Of the snapshot that the early start had."""
+    left_out: Index = 0
+    """The first failed command that the early start left out; 0 for none."""
 
 
 class Recheck:
@@ -137,6 +146,7 @@ class Recheck:
             return ""
         elif self._newest_may_help(case, trouble):
             case.step = "came again" if _is_alike(case.trouble, trouble) else "went astray"
+            case.early_index, case.left_out = self._restorer.restored_index, self._majority.first_omission
             return NEWEST_IS_NEXT
         elif not self._tries_own_snapshot(case) or trouble.at == case.trouble.at:
             self._close(case, is_settled=self._restorer.newest_index < trouble.at == case.trouble.at)
@@ -184,7 +194,8 @@ class Recheck:
 
     def _tries_own_snapshot(self, case: _Case) -> bool:
         """Say whether this start can speak against the snapshots."""
-        return case.step == "came again" and self._restorer.has_restored_own()
+        restorer = self._restorer
+        return case.step == "came again" and restorer.has_restored_own() and restorer.restored_index > case.early_index
 
     def _newest_may_help(self, case: _Case, trouble: Trouble) -> bool:
         """It can't if it is the early one, or would only skip the command."""
@@ -202,6 +213,9 @@ class Recheck:
     def _blame_snapshots(self, case: _Case) -> None:
         """Refuse writes: each further one may overwrite something."""
         case.step, trouble = "blamed", case.trouble
+        if 0 < case.left_out <= self._restorer.restored_index:
+            self._majority.disown_majority(trouble, f"{trouble.why}{AFTER_AN_OMISSION}; {OR_THE_EXPORT}")
+            return
         hint = "if a GET changes state, that may be the cause instead: give it an ordered route"
         log.error("a snapshot seems to leave out state that most copies lack", index=trouble.at, hint=hint)
         self._restorer.on_state_missing(trouble.name)

@@ -34,6 +34,7 @@ from outlive import limits
 from outlive.errors import OutliveError, StorageBroken
 from outlive.ordering import Ordering
 from outlive.paths import exists
+from outlive.replica.answers import TRY_LATER
 from outlive.replica.drivers import StateDriver, Unavailable
 from outlive.replica.excuses import Excuses
 from outlive.replica.sessions import SessionTable
@@ -337,14 +338,16 @@ class Restorer:
             self.rolled_back = True
             raise PassedOver(f"{ROLLED_BACK}: {why}")
 
-    def go_back(self, command: Index, request: str) -> bool:
+    def go_back(self, command: Index, request: str, status: int) -> bool:
         """Have the next start be an earlier one, since a command keeps getting a wrong answer; False if that is no use.
 
         A snapshot that no drill has tried may lack an id counter. Writes would be refused as if the service went by
         chance, and after a restart of all copies they would serve what came of the wrong ids.
+        A `status` that says "try again later" may pass meanwhile, so the earlier start proves nothing then.
         """
         if self._restored and self.doubt_if_unproven():
-            self._detour = self._detour or _Detour(self._restored, command, request)
+            if self._detour is None and status not in (503, *TRY_LATER):
+                self._detour = _Detour(self._restored, command, request)
             return True
         self._detour = None
         return False
@@ -362,12 +365,15 @@ class Restorer:
         self.reset_counts()
         self._store.in_restore = None
         wrong, self._detour = self._detour, None
-        if wrong is not None and wrong.command not in excused:
-            why = LACKS_STATE % wrong.request
-            log.error("a snapshot leaves state out", index=wrong.snapshot.index, why=why)
-            self._give_up(wrong.snapshot, why)
-            if self.restored_index < wrong.command:  # else a peer's snapshot has skipped it
-                self.on_state_missing(wrong.request)
+        if wrong is None or wrong.command in excused:
+            return
+        if wrong.snapshot.index <= self.restored_index < wrong.command:
+            return  # it has agreed without an earlier start: that was damaged, or a peer's snapshot came first
+        why = LACKS_STATE % wrong.request
+        log.error("a snapshot leaves state out", index=wrong.snapshot.index, why=why)
+        self._give_up(wrong.snapshot, why)
+        if self.restored_index < wrong.command:  # else a peer's snapshot has skipped it
+            self.on_state_missing(wrong.request)
 
     def reset_counts(self) -> None:
         """Don't count the starts so far against a snapshot: the copy got ready, or something else was to blame."""
