@@ -214,6 +214,7 @@ async def test_going_back_blames_a_snapshot_only_if_the_earlier_start_has_made_t
     """A 503 may have passed meanwhile. And without an earlier snapshot, it is the doubted one that has agreed."""
     monkeypatch.setattr(limits, "LOADING_SECONDS_MAX", 0.02)
     found: list[str] = []
+    has_gone_back: list[None] = []
     copy.store.require_proofs()
     copy.ordering.trim(copy.ordering.base_at(10))
     if not is_earlier_sound:
@@ -225,7 +226,7 @@ async def test_going_back_blames_a_snapshot_only_if_the_earlier_start_has_made_t
         else:
             await copy.keeper.serve(request, writer)
 
-    has_gone_back, doubt = [], copy.store.doubt
+    doubt = copy.store.doubt
     monkeypatch.setattr(copy.store, "doubt", lambda snapshot: has_gone_back.append(doubt(snapshot)))
     copy.keeper.answer, copy.restorer.on_state_missing = answer, found.append
     await copy.process.kill()

@@ -474,6 +474,8 @@ async def test_a_start_from_another_versions_snapshot_is_told(tmp_path: Path, ve
     assert not copy.restorer.has_migrated
     await copy.restorer.restore(copy.store.held[0])
     assert copy.restorer.has_migrated == bool(version)
+    await copy.restorer.newest()
+    assert copy.restorer.has_migrated == bool(version), "during a rebuild, the status still warns of that snapshot"
     await copy.close()
 
 

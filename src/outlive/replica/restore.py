@@ -122,6 +122,8 @@ class Restorer:
         """Of the service."""
         self.unconfirmed = ""
         """What the service may lack of the last snapshot, with which it serves for want of an earlier start."""
+        self.has_migrated = False
+        """Another version took the last snapshot that was restored. It outlasts a rebuild, as `unconfirmed` does."""
         self.why_waiting = ""
         """What a start has long been waiting for."""
         self.rolled_back = False
@@ -160,11 +162,6 @@ class Restorer:
     def failure(self) -> str:
         """Why a restore failed; empty once a snapshot as new was restored, or a newer one has passed a drill."""
         return "" if self._failed_at < self._store.proven_slot < ALL_PROVEN else self._failure
-
-    @property
-    def has_migrated(self) -> bool:
-        """Whether the service was given a snapshot that another version took."""
-        return self._restored is not None and self._restored.manifest.version != self.version
 
     @property
     def restored_index(self) -> Index:
@@ -270,7 +267,7 @@ class Restorer:
             self._excuse_rollback(snapshot, str(error))
             self._note_failure(snapshot, str(error))
             raise
-        self._restored = snapshot
+        self._restored, self.has_migrated = snapshot, snapshot.manifest.version != self.version
         self._restores[snapshot.hash] += 1
         seconds = round(loop.time() - started_at, 3)
         log.info("service restored", index=snapshot.index, bytes=snapshot.service_size, seconds=seconds)

@@ -251,7 +251,7 @@ class Copy:
 
     @property
     def has_migrated(self) -> bool:
-        """Whether it has started from another version's snapshot."""
+        """Whether another version took the last snapshot that it has started from."""
         return self._restorer is not None and self._restorer.has_migrated
 
     @property
