@@ -189,9 +189,13 @@ class _Check(NamedTuple):
         return not_taken_back(lost)
 
     async def _varying_places(self, replay: Replay) -> list[Difference]:
-        """Return where the same replay comes to another state, once the clock has moved on."""
+        """Return where the same replay comes to another state, once the clock has moved on.
+
+        The same writes have to fail in both. Else what one stores would pass for chance, and its loss would not count.
+        """
         await asyncio.sleep(limits.CLOCK_STEP_SECONDS)
-        again = await self.stand_in.carry_on(self.start, self.log, self.end, replay.left_out)
+        repeat = functools.partial(self.stand_in.carry_on, self.start, self.log, self.end, replay.left_out)
+        again = await _without_accident(repeat, lambda other: _errors(other) != _errors(replay))
         return self.stand_in.all_between(replay.state, again.state)
 
     def _middle(self) -> Index:
@@ -308,12 +312,18 @@ class _Check(NamedTuple):
         """Return an answer that restarts change. If some lie `on_the_way`, it may be a place in the export.
 
         What tells the time differs too, but two replays without a restart don't tell the same time.
+        If both replays with restarts fail, but at other writes, they may differ alike without any loss.
         """
         answers = self._other_answers(straight, restarted, probes)
         if not (answers or (on_the_way and self.stand_in.between(straight.state, restarted.state))):
             return None
         straight_again, probes = await self._straight(straight.left_out, probes)
-        restarted_again = await replay(probes=probes)
+
+        def fails_elsewhere(other: Replay) -> bool:
+            first, second = (_errors(one) - _errors(straight) for one in (restarted, other))
+            return bool(first and second) and first.isdisjoint(second)
+
+        restarted_again = await _without_accident(lambda: replay(probes=probes), fails_elsewhere)
         answers_again = self._other_answers(straight_again, restarted_again, probes)
         if lost := next((place for both, place in answers.items() if both in answers_again), None):
             return lost
@@ -366,6 +376,19 @@ class _Check(NamedTuple):
             if got == UNANSWERED or (expected != got and {expected, got}.isdisjoint((None, PUT_OFF))):
                 found[head, expected] = place_of(head, is_sample=head in samples)
         return found
+
+
+async def _without_accident(replay: Callable[[], Awaitable[Replay]], has_one: Callable[[Replay], bool]) -> Replay:
+    """Return the first of two replays that has no accident. Raises Misbehaviour if both have one."""
+    for _ in range(2):
+        if not has_one(result := await replay()):
+            return result
+    raise Misbehaviour("a second copy of the service fails other writes from one replay to the next")
+
+
+def _errors(replay: Replay) -> set[Index]:
+    """Return the writes that failed or were refused."""
+    return {at for at, outcome in replay.outcomes.items() if outcome != OUTCOME_FORGOTTEN and outcome.status >= 400}
 
 
 def _put_off_after_restart(straight: Replay, restarted: Replay, probes: Sequence[bytes]) -> list[bytes]:
