@@ -51,7 +51,18 @@ async def test_replays_that_keep_failing_otherwise_vouch_for_no_snapshot(tmp_pat
     assert (await checked.report(end=made(checked.store, 3, EMPTIED, SessionTable().dump()))).result == "unclear"
 
 
-async def test_one_in_each_replay_with_restarts_is_no_loss(tmp_path: Path) -> None:
+async def test_a_write_that_stores_elsewhere_hides_no_emptied_snapshot_however_often_it_fails(tmp_path: Path) -> None:
+    checked = Checked(tmp_path, [b"/orders", b"/orders", b"/like", b"/orders"])
+    fail(checked, 429, [(3, 4), (3, 5)])
+    assert (await checked.report(end=made(checked.store, 3, EMPTIED, SessionTable().dump()))).result == "unlike_log"
+
+
+@pytest.mark.parametrize(
+    ("status", "tries"), [(500, [(3, 2), (2, 4)]), (429, [(3, 1), (2, 3)])], ids=["with restarts", "without"]
+)
+async def test_one_in_both_replays_of_a_kind_is_no_loss(
+    tmp_path: Path, status: int, tries: list[tuple[int, int]]
+) -> None:
     checked = Checked(tmp_path, ORDERS)
-    fail(checked, 500, [(3, 2), (2, 4)])
+    fail(checked, status, tries)
     assert (await checked.report()).result == "passed"

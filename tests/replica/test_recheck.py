@@ -179,13 +179,16 @@ async def test_no_snapshot_is_blamed_if_the_early_one_is_the_only_sound_one(copy
     assert copy.majority.rulings.halting is None
 
 
-async def test_a_failure_that_the_early_start_left_out_is_named_and_no_snapshot_is_blamed(tmp_path: Path) -> None:
-    """It may have used up an id. Then the snapshot is right, and early starts would lose what it holds."""
+@pytest.mark.parametrize(("status", "blamed"), [(500, []), (503, ["POST /items"])])
+async def test_a_failure_that_the_early_start_left_out_speaks_for_the_snapshot(
+    tmp_path: Path, status: int, blamed: list[str]
+) -> None:
+    """It may have used up an id. Then the snapshot is right, and early starts would lose that. A 503 has not."""
     copy = Copy(1, tmp_path, Mesh(), depth=1)
 
     async def fail_at_5(request: Request, writer: asyncio.StreamWriter) -> None:
         if request.body == b"5":
-            writer.write(http(b"", 500))
+            writer.write(http(b"", status))
         else:
             await copy.keeper.serve(request, writer)
 
@@ -197,10 +200,10 @@ async def test_a_failure_that_the_early_start_left_out_is_named_and_no_snapshot_
         copy.applier.due = lambda before, after: False
         copy.deliver(*range(11, LAST + 1))
         await copy.ready(LAST)
-        assert await outvote(copy, lambda life, name: name == LAST and not copy.restorer.restored_index) == []
+        assert await outvote(copy, lambda life, name: name == LAST and not copy.restorer.restored_index) == blamed
         halts = copy.majority.rulings.halts
         await until(lambda: halts.in_force)
-        assert (halts.omission_suspected, halts.snapshots_suspected) == (True, False)
+        assert (halts.omission_suspected, halts.snapshots_suspected) == (not blamed, bool(blamed))
     finally:
         await copy.close()
 
@@ -211,7 +214,7 @@ async def test_a_failure_that_the_early_start_left_out_is_named_and_no_snapshot_
 async def test_going_back_blames_a_snapshot_only_if_the_earlier_start_has_made_the_difference(
     copy: Copy, monkeypatch: pytest.MonkeyPatch, status: int, is_earlier_sound: bool, blamed: list[str]
 ) -> None:
-    """A 503 may have passed meanwhile. And without an earlier snapshot, it is the doubted one that has agreed."""
+    """A 503 may have passed meanwhile, so a drill decides. Without an earlier snapshot, the doubted one has agreed."""
     monkeypatch.setattr(limits, "LOADING_SECONDS_MAX", 0.02)
     found: list[str] = []
     has_gone_back: list[None] = []
@@ -231,7 +234,7 @@ async def test_going_back_blames_a_snapshot_only_if_the_earlier_start_has_made_t
     copy.keeper.answer, copy.restorer.on_state_missing = answer, found.append
     await copy.process.kill()
     await until(lambda: has_gone_back and copy.recovery.ready)
-    assert (found, bool(copy.restorer.failure)) == (blamed, bool(blamed))
+    assert (found, bool(copy.restorer.failure)) == (blamed, is_earlier_sound)
 
 
 async def test_a_service_that_is_killed_gets_its_early_start_again(copy: Copy) -> None:

@@ -182,21 +182,24 @@ class _Check(NamedTuple):
         wrong = self.stand_in.misexecuted(straight, self.living, self.log)
         if wrong and (places := self.stand_in.all_between(straight.state, self.end)):
             with contextlib.suppress(OutliveError, OSError):  # the loss is proven, so all places count then
-                by_chance = {place.where for place in await self._varying_places(straight)}
+                again = await self._repeat(straight)
+                by_chance = {place.where for place in self.stand_in.all_between(straight.state, again.state)}
                 places = [place for place in places if place.where not in by_chance]
             if places:
                 return DrillReport("unlike_log", NEITHER_IS_WHOLE % (places[0], lost, wrong[min(wrong)].where))
         return not_taken_back(lost)
 
-    async def _varying_places(self, replay: Replay) -> list[Difference]:
-        """Return where the same replay comes to another state, once the clock has moved on.
+    async def _repeat(self, replay: Replay) -> Replay:
+        """Return the same replay once the clock has moved on, to see which places vary by themselves.
 
-        The same writes have to fail in both. Else what one stores would pass for chance, and its loss would not count.
+        If other writes fail in it, what they store would pass for chance. So it gets a second try then.
         """
         await asyncio.sleep(limits.CLOCK_STEP_SECONDS)
-        repeat = functools.partial(self.stand_in.carry_on, self.start, self.log, self.end, replay.left_out)
-        again = await _without_accident(repeat, lambda other: _errors(other) != _errors(replay))
-        return self.stand_in.all_between(replay.state, again.state)
+        for _ in range(2):
+            again = await self.stand_in.carry_on(self.start, self.log, self.end, replay.left_out)
+            if _errors(again) == _errors(replay):
+                break
+        return again
 
     def _middle(self) -> Index:
         """Return the index after which the second half of the batches with a successful write begins; else 0."""
@@ -209,7 +212,8 @@ class _Check(NamedTuple):
         the first row that holds                                            the result
         the replay comes to `end`                                           ""
         it also gave other answers than the copies                          Misbehaviour
-        all places differ between two replays too, or a restore mends all   "", unless some were not looked at
+        all places differ between two replays too, or a restore mends all   "", unless some were not looked at,
+                                                                            or other writes failed in those two
         the others may all go by the clock                                  Misbehaviour
         anything else                                                       those others
         """
@@ -221,13 +225,16 @@ class _Check(NamedTuple):
             return ""
         if stand_in.misexecuted(replay, living, log):
             raise Misbehaviour(f"it differs in {places[0]}, but the replay also gave other answers than the copies")
-        by_chance = {*map(str, await self._varying_places(replay))}
+        again = await self._repeat(replay)
+        by_chance = {*map(str, stand_in.all_between(replay.state, again.state))}
         lasting = stand_in.all_between(replay.state, (await stand_in.carry_on(end)).state)
         is_partial = is_cut_short(places)
         places = [place for place in places if str(place) not in by_chance]
         if not places or {*map(str, lasting)} <= by_chance:
             if is_partial:
                 raise Misbehaviour("too many places differ between two replays to look at the rest")
+            if by_chance and _errors(again) != _errors(replay):
+                raise Misbehaviour("a second copy of the service fails other writes from one replay to the next")
             return ""
         if certain := [place for place in places if place.only_in or place.is_in_bytes or place.cause != CLOCK]:
             return summary(certain, lambda place: f"{place}{_IN_THE_SNAPSHOT[place.only_in]}")
@@ -312,18 +319,17 @@ class _Check(NamedTuple):
         """Return an answer that restarts change. If some lie `on_the_way`, it may be a place in the export.
 
         What tells the time differs too, but two replays without a restart don't tell the same time.
-        If both replays with restarts fail, but at other writes, they may differ alike without any loss.
+        If two replays of a kind each fail at a write of their own, both may differ without any loss. One is repeated.
         """
         answers = self._other_answers(straight, restarted, probes)
         if not (answers or (on_the_way and self.stand_in.between(straight.state, restarted.state))):
             return None
         straight_again, probes = await self._straight(straight.left_out, probes)
-
-        def fails_elsewhere(other: Replay) -> bool:
-            first, second = (_errors(one) - _errors(straight) for one in (restarted, other))
-            return bool(first and second) and first.isdisjoint(second)
-
-        restarted_again = await _without_accident(lambda: replay(probes=probes), fails_elsewhere)
+        if _fail_apart(straight, straight_again):
+            straight_again, probes = await self._straight(straight.left_out, probes)
+        restarted_again = await replay(probes=probes)
+        if _fail_apart(restarted, restarted_again):
+            restarted_again = await replay(probes=probes)
         answers_again = self._other_answers(straight_again, restarted_again, probes)
         if lost := next((place for both, place in answers.items() if both in answers_again), None):
             return lost
@@ -378,12 +384,9 @@ class _Check(NamedTuple):
         return found
 
 
-async def _without_accident(replay: Callable[[], Awaitable[Replay]], has_one: Callable[[Replay], bool]) -> Replay:
-    """Return the first of two replays that has no accident. Raises Misbehaviour if both have one."""
-    for _ in range(2):
-        if not has_one(result := await replay()):
-            return result
-    raise Misbehaviour("a second copy of the service fails other writes from one replay to the next")
+def _fail_apart(one: Replay, other: Replay) -> bool:
+    """Say whether each has an error that the other does not."""
+    return bool(_errors(one) - _errors(other) and _errors(other) - _errors(one))
 
 
 def _errors(replay: Replay) -> set[Index]:

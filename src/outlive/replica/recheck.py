@@ -31,7 +31,7 @@ import msgspec
 import structlog
 
 from outlive import limits
-from outlive.replica.answers import TRY_LATER
+from outlive.replica.answers import TRY_LATER, status_of
 from outlive.replica.letters import AFTER_AN_OMISSION, MISSING_STATE
 from outlive.replica.majority import Majority, Trouble
 from outlive.replica.memos import read_memo, remove_memo, write_memo
@@ -80,7 +80,7 @@ class _Case(msgspec.Struct):
     early_index: Index = 0
     """Of the snapshot that the early start had."""
     left_out: Index = 0
-    """The first failed command that the early start left out; 0 for none."""
+    """See `Recheck._first_left_out`, of the early start."""
 
 
 class Recheck:
@@ -146,7 +146,7 @@ class Recheck:
             return ""
         elif self._newest_may_help(case, trouble):
             case.step = "came again" if _is_alike(case.trouble, trouble) else "went astray"
-            case.early_index, case.left_out = self._restorer.restored_index, self._majority.first_omission
+            case.early_index, case.left_out = self._restorer.restored_index, self._first_left_out()
             return NEWEST_IS_NEXT
         elif not self._tries_own_snapshot(case) or trouble.at == case.trouble.at:
             self._close(case, is_settled=self._restorer.newest_index < trouble.at == case.trouble.at)
@@ -191,6 +191,12 @@ class Recheck:
         else:
             self._last_opened_at = case.trouble.at
             write_memo(self._file, case)
+
+    def _first_left_out(self) -> Index:
+        """Return the first command that this replay left out, and that may have changed something; a 503 has not."""
+        agreement = self._majority.agreement
+        failures = ((at, agreement.failure_if_left_out(at)) for at in agreement.omissions.in_this_replay)
+        return next((at for at, failure in failures if failure and status_of(failure) != 503), 0)
 
     def _tries_own_snapshot(self, case: _Case) -> bool:
         """Say whether this start can speak against the snapshots."""

@@ -85,6 +85,8 @@ class _Detour(NamedTuple):
     snapshot: Snapshot
     command: Index
     request: str
+    may_have_passed: bool
+    """The wrong answer said "try again later". A fault that has nothing to do with the snapshot may be over by now."""
 
 
 class RestoreFailed(Exception):
@@ -340,11 +342,9 @@ class Restorer:
 
         A snapshot that no drill has tried may lack an id counter. Writes would be refused as if the service went by
         chance, and after a restart of all copies they would serve what came of the wrong ids.
-        A `status` that says "try again later" may pass meanwhile, so the earlier start proves nothing then.
         """
         if self._restored and self.doubt_if_unproven():
-            if self._detour is None and status not in (503, *TRY_LATER):
-                self._detour = _Detour(self._restored, command, request)
+            self._detour = self._detour or _Detour(self._restored, command, request, status in (503, *TRY_LATER))
             return True
         self._detour = None
         return False
@@ -369,7 +369,8 @@ class Restorer:
         why = LACKS_STATE % wrong.request
         log.error("a snapshot leaves state out", index=wrong.snapshot.index, why=why)
         self._give_up(wrong.snapshot, why)
-        if self.restored_index < wrong.command:  # else a peer's snapshot has skipped it
+        is_skipped = self.restored_index >= wrong.command  # by a peer's snapshot
+        if not (is_skipped or wrong.may_have_passed):  # else a later drill may still clear this version
             self.on_state_missing(wrong.request)
 
     def reset_counts(self) -> None:
