@@ -14,7 +14,9 @@ from outlive.replica import recheck
 from outlive.replica.answers import SAID_503
 from outlive.replica.majority import Trouble
 from outlive.replica.peers import CODEC, Answers
+from outlive.replica.rebuilds import Rebuilds
 from outlive.replica.recheck import Recheck
+from outlive.replica.restore import LACKS_STATE
 from outlive.types import Outcome, ReplicaId
 
 LAST = 26
@@ -235,6 +237,46 @@ async def test_going_back_blames_a_snapshot_only_if_the_earlier_start_has_made_t
     await copy.process.kill()
     await until(lambda: has_gone_back and copy.recovery.ready)
     assert (found, bool(copy.restorer.failure)) == (blamed, is_earlier_sound)
+
+
+@pytest.mark.parametrize(("status", "at", "blamed"), [(404, 24, ["POST /"]), (500, 24, []), (404, 21, [])])
+async def test_an_error_after_each_restore_is_held_against_the_snapshot(
+    copy: Copy, status: int, at: int, blamed: list[str]
+) -> None:
+    """A 500 may have passed meanwhile, and so may a refusal of the first command. Then a later drill decides."""
+    found: list[str] = []
+    copy.applier.due = lambda before, after: False
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"%d" % at and copy.restorer.restored_index == 20:
+            writer.write(http(b"", status))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer, copy.restorer.on_state_missing = answer, found.append
+    await copy.process.kill()
+    await until(lambda: copy.restorer.restored_index == 10 and copy.recovery.ready)
+    assert (found, copy.restorer.failure) == (blamed, LACKS_STATE % "POST /")
+
+
+async def test_an_error_that_comes_without_a_snapshot_too_is_not_held_against_one(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    starts: list[int] = []
+    monkeypatch.setattr(Rebuilds, "_wait_longer", lambda self, now: None)  # a dozen pauses would take minutes
+    copy.applier.due = lambda before, after: False
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"24" and starts.count(0) < 2:
+            starts.append(copy.restorer.restored_index)
+            writer.write(http(b"", 404))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer = answer
+    await copy.process.kill()
+    await until(lambda: starts.count(0) == 2 and copy.recovery.ready)
+    assert not copy.restorer.failure
 
 
 async def test_a_service_that_is_killed_gets_its_early_start_again(copy: Copy) -> None:

@@ -92,7 +92,7 @@ class Trouble(NamedTuple):
     why: str
     blame: Blame = "nobody"
     transient: bool = False
-    """It may pass with time: the service failed or refused as one does that is loading, locked, or out of room."""
+    """It may pass with time. That goes for any 4xx or 5xx in place of a success: see `may_be_transient`."""
     status: int = 0
     """Of this copy's answer, if that is the trouble."""
     request: bytes = b""

@@ -38,6 +38,8 @@ class Rebuilds:
     def __init__(self, majority: Majority) -> None:
         self.go_back: Callable[[Index, str, int], bool] = lambda command, request, status: False
         """Has the copy start from before its snapshot, because of this request; False if it can't."""
+        self.on_repeated_error: Callable[[Index, str, int], None] = lambda command, request, status: None
+        """Told of a request that has got the same wrong error twice in a row, while the service may be loading."""
         self.was_restored: Callable[[], bool] = lambda: False
         """Whether the service started from a snapshot that its own version took."""
         self._majority = majority
@@ -73,6 +75,8 @@ class Rebuilds:
         why, is_to_blame = trouble.why, trouble.blame == "copy"
         if trouble.transient and self.pause < limits.LOADING_SECONDS_MAX:
             self._wait_longer(now)
+            if is_to_blame and (trouble.at, trouble.status) == (self._last.at, self._last.status):
+                self.on_repeated_error(trouble.at, trouble.name, trouble.status)
             why += (UNLESS if is_to_blame else "") + ("" if self._majority.loading.says_when_loaded else LOADING)
         elif is_to_blame and self._is_one_too_many(trouble):
             if trouble.parts and (trouble.at, trouble.parts) == (self._last.at, self._last.parts):

@@ -14,7 +14,7 @@ the loss. So it first gets an early start: the one it had, or the oldest since t
 The log is kept by way of `misread`, which also has all copies start early after the drop. Without drills there is none.
 
 If the early start has left out a failed command that the snapshot may hold, the snapshot may be the one that is right.
-Writes are refused then too, but nothing is held against it.
+Writes are refused then too, but `misread` is not told. The drop still gives up snapshots that no drill has tried.
 
 A refusal of what the others accepted has to come from one more early start, after the newest has agreed. Otherwise a
 lock that was released between two starts would stop all writes.

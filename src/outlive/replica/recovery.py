@@ -91,6 +91,7 @@ class Recovery:
         if restorer is not None:
             self._inquest.doubt_snapshot = restorer.doubt_if_unproven
             self._rebuilds.go_back = restorer.go_back
+            self._rebuilds.on_repeated_error = restorer.note_repeated_error
             self._rebuilds.was_restored = restorer.has_restored_own
             self._majority.rulings.on_undone_before_log = functools.partial(self._need_snapshot_after, restorer)
         self.recheck = Recheck(restorer, self._majority) if restorer is not None and mode != "contract" else None

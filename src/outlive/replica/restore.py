@@ -10,10 +10,12 @@ There are five ways to an earlier start. Each has the store doubt the snapshot, 
 
     when                                                   where       is it a `failure`?
     the driver can't put it in, at two starts in a row     `restore`   yes
-    the copy did not get ready in RESTORES_MAX starts      `restore`   no: the cause may lie elsewhere
+    the copy did not get ready in RESTORES_MAX starts      `restore`   as the last row, after `note_repeated_error`;
+                                                                       else no: the cause may lie elsewhere
     the service keeps ending after one command             `inquest`   the same
     the service does not show the snapshot's state         `confirm`   see the table there
-    a command keeps getting a wrong answer after it        `go_back`   once the earlier start has given the right one
+    a command keeps getting a wrong answer after it        `go_back`   once an earlier start has given the right one,
+                                                                       or a peer's snapshot has skipped it
 
 `start_early` doubts none, and holds for one start only (see `recheck`). It is the counterpart of `go_back`:
 
@@ -34,7 +36,7 @@ from outlive import limits
 from outlive.errors import OutliveError, StorageBroken
 from outlive.ordering import Ordering
 from outlive.paths import exists
-from outlive.replica.answers import TRY_LATER
+from outlive.replica.answers import TRY_LATER, is_lasting_refusal
 from outlive.replica.drivers import StateDriver, Unavailable
 from outlive.replica.excuses import Excuses
 from outlive.replica.sessions import SessionTable
@@ -86,7 +88,7 @@ class _Detour(NamedTuple):
     command: Index
     request: str
     may_have_passed: bool
-    """The wrong answer said "try again later". A fault that has nothing to do with the snapshot may be over by now."""
+    """It may have come of a fault that is over by now. Then it counts only until a later drill passes."""
 
 
 class RestoreFailed(Exception):
@@ -151,6 +153,8 @@ class Restorer:
         """What the present service was given."""
         self._detour: _Detour | None = None
         """From `go_back` until `note_ready`."""
+        self._repeated_error: _Detour | None = None
+        """It becomes the `_detour` if its snapshot is given up after RESTORES_MAX starts."""
         self._all_failed = False
         """Every snapshot here was given up since a service last took one, so an earlier one is no way out."""
         self._by_chance: dict[bytes, Doubt] = {}
@@ -256,6 +260,8 @@ class Restorer:
         if self._restores[snapshot.hash] >= limits.RESTORES_MAX:
             del self._restores[snapshot.hash]
             self._store.doubt(snapshot)
+            if self._repeated_error is not None and self._repeated_error.snapshot.hash == snapshot.hash:
+                self._detour = self._detour or self._repeated_error
             what = f"snapshot {snapshot.index} was restored {limits.RESTORES_MAX} times, and the copy never got ready"
             raise RestoreFailed(f"{what}: the cause may lie elsewhere (see above), but an earlier start is tried, too")
         loop = asyncio.get_running_loop()
@@ -349,6 +355,17 @@ class Restorer:
         self._detour = None
         return False
 
+    def note_repeated_error(self, command: Index, request: str, status: int) -> None:
+        """Learn that a command has got the same wrong error twice, as one does whose user the export has forgotten.
+
+        The service may be loading, so it gets ever longer pauses. It has used up RESTORES_MAX long before `go_back`.
+        """
+        if self._restored is None:
+            self._detour = None  # no snapshot is the cause
+        elif not self.has_migrated:
+            may_have_passed = not is_lasting_refusal(status) or command == self.restored_index + 1
+            self._repeated_error = _Detour(self._restored, command, request, may_have_passed)
+
     def doubt_if_unproven(self) -> bool:
         """Pass over the service's snapshot if no drill has tried it, and there is an earlier start; say whether so."""
         snapshot = self._restored if self.has_restored_own() else None
@@ -370,12 +387,13 @@ class Restorer:
         log.error("a snapshot leaves state out", index=wrong.snapshot.index, why=why)
         self._give_up(wrong.snapshot, why)
         is_skipped = self.restored_index >= wrong.command  # by a peer's snapshot
-        if not (is_skipped or wrong.may_have_passed):  # else a later drill may still clear this version
+        if not (is_skipped or wrong.may_have_passed):
             self.on_state_missing(wrong.request)
 
     def reset_counts(self) -> None:
         """Don't count the starts so far against a snapshot: the copy got ready, or something else was to blame."""
         self._restores.clear()
+        self._repeated_error = None
 
     def _can_start_before(self, snapshot: Snapshot, *, lacking: bool = False) -> bool:
         """A new version may differ from the last on purpose. It need not understand what a still older one took.

@@ -243,7 +243,7 @@ class Rulings:
         self.retrials: dict[Index, Retrial] = {}
         """By the index of the note that had writes go on, or that set a command aside."""
         self._wrong_successes: set[Index] = set()
-        """Commands that succeeded only for lack of state. Held to that, no copy could start early after the drop."""
+        """Commands that seem to have succeeded for lack of state. Held to that, no copy could start early."""
         self._dealt_with = {*self._before.dealt_with}
         """Commands of which an operator has said that writes go on."""
         self._taken_back = {index for index, one in self._before.letters.items() if one.cause == "operator"}
