@@ -279,6 +279,37 @@ async def test_an_error_that_comes_without_a_snapshot_too_is_not_held_against_on
     assert not copy.restorer.failure
 
 
+@pytest.mark.parametrize(
+    ("wrong", "blamed"),
+    [
+        ([(24, 200)] * 3 + [(1, 404)] * 2, ["POST /"]),
+        ([(24, 500)] * 5 + [(24, 200)] * 2, ["POST /"]),
+        ([(24, 404)] * 2 + [(23, 500), (22, 500), (21, 500)], []),
+    ],
+    ids=["the fresh service loads", "the older snapshot shows more", "the refusal has passed"],
+)
+async def test_errors_on_the_way_back_neither_hide_lost_state_nor_pass_for_it(
+    copy: Copy, wrong: list[tuple[int, int]], blamed: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each start in turn gives one of the `wrong` answers: to that command, with that status."""
+    monkeypatch.setattr(Rebuilds, "_wait_longer", lambda self, now: None)
+    found: list[str] = []
+    left = [*wrong]
+    copy.store.require_proofs()
+    copy.applier.due = lambda before, after: False
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if left and request.body == b"%d" % left[0][0]:
+            writer.write(http(b"another", left.pop(0)[1]))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer, copy.restorer.on_state_missing = answer, found.append
+    await copy.process.kill()
+    await until(lambda: not left and copy.recovery.ready)
+    assert found == blamed
+
+
 async def test_a_service_that_is_killed_gets_its_early_start_again(copy: Copy) -> None:
     kills = []
 

@@ -12,7 +12,7 @@ There are five ways to an earlier start. Each has the store doubt the snapshot, 
     the driver can't put it in, at two starts in a row     `restore`   yes
     the copy did not get ready in RESTORES_MAX starts      `restore`   as the last row, after `note_repeated_error`;
                                                                        else no: the cause may lie elsewhere
-    the service keeps ending after one command             `inquest`   the same
+    the service keeps ending after one command             `inquest`   no
     the service does not show the snapshot's state         `confirm`   see the table there
     a command keeps getting a wrong answer after it        `go_back`   once an earlier start has given the right one,
                                                                        or a peer's snapshot has skipped it
@@ -152,9 +152,7 @@ class Restorer:
         self._restored: Snapshot | None = None
         """What the present service was given."""
         self._detour: _Detour | None = None
-        """From `go_back` until `note_ready`."""
-        self._repeated_error: _Detour | None = None
-        """It becomes the `_detour` if its snapshot is given up after RESTORES_MAX starts."""
+        """From `go_back` or `note_repeated_error` until `note_ready`."""
         self._all_failed = False
         """Every snapshot here was given up since a service last took one, so an earlier one is no way out."""
         self._by_chance: dict[bytes, Doubt] = {}
@@ -260,8 +258,6 @@ class Restorer:
         if self._restores[snapshot.hash] >= limits.RESTORES_MAX:
             del self._restores[snapshot.hash]
             self._store.doubt(snapshot)
-            if self._repeated_error is not None and self._repeated_error.snapshot.hash == snapshot.hash:
-                self._detour = self._detour or self._repeated_error
             what = f"snapshot {snapshot.index} was restored {limits.RESTORES_MAX} times, and the copy never got ready"
             raise RestoreFailed(f"{what}: the cause may lie elsewhere (see above), but an earlier start is tried, too")
         loop = asyncio.get_running_loop()
@@ -350,7 +346,7 @@ class Restorer:
         chance, and after a restart of all copies they would serve what came of the wrong ids.
         """
         if self._restored and self.doubt_if_unproven():
-            self._detour = self._detour or _Detour(self._restored, command, request, status in (503, *TRY_LATER))
+            self._keep_detour(_Detour(self._restored, command, request, status in (503, *TRY_LATER)))
             return True
         self._detour = None
         return False
@@ -360,11 +356,17 @@ class Restorer:
 
         The service may be loading, so it gets ever longer pauses. It has used up RESTORES_MAX long before `go_back`.
         """
-        if self._restored is None:
-            self._detour = None  # no snapshot is the cause
-        elif not self.has_migrated:
-            may_have_passed = not is_lasting_refusal(status) or command == self.restored_index + 1
-            self._repeated_error = _Detour(self._restored, command, request, may_have_passed)
+        if (snapshot := self._restored) is None:
+            if self._detour is not None and self._detour.command == command:
+                self._detour = None  # it comes without a snapshot too
+        elif not self.has_migrated and self._restores[snapshot.hash] >= limits.RESTORES_MAX:
+            may_have_passed = not is_lasting_refusal(status) or command == snapshot.index + 1
+            self._keep_detour(_Detour(snapshot, command, request, may_have_passed))
+
+    def _keep_detour(self, detour: _Detour) -> None:
+        """The first reason for an earlier start stays, unless a surer one comes."""
+        if self._detour is None or (self._detour.may_have_passed and not detour.may_have_passed):
+            self._detour = detour
 
     def doubt_if_unproven(self) -> bool:
         """Pass over the service's snapshot if no drill has tried it, and there is an earlier start; say whether so."""
@@ -393,7 +395,6 @@ class Restorer:
     def reset_counts(self) -> None:
         """Don't count the starts so far against a snapshot: the copy got ready, or something else was to blame."""
         self._restores.clear()
-        self._repeated_error = None
 
     def _can_start_before(self, snapshot: Snapshot, *, lacking: bool = False) -> bool:
         """A new version may differ from the last on purpose. It need not understand what a still older one took.
