@@ -32,6 +32,12 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
+def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They double with the time since the first error, so on a busy machine five of them may outlast a test."""
+    monkeypatch.setattr(Rebuilds, "_wait_longer", lambda self, now: None)
+
+
+@pytest.fixture
 async def copy(tmp_path: Path) -> AsyncIterator[Copy]:
     """It has run from the beginning of the log, and has snapshots at 10 and 20."""
     copy = Copy(1, tmp_path, Mesh(), depth=1)
@@ -240,6 +246,7 @@ async def test_going_back_blames_a_snapshot_only_if_the_earlier_start_has_made_t
 
 
 @pytest.mark.parametrize(("status", "at", "blamed"), [(404, 24, ["POST /"]), (500, 24, []), (404, 21, [])])
+@pytest.mark.usefixtures("no_pauses")
 async def test_an_error_after_each_restore_is_held_against_the_snapshot(
     copy: Copy, status: int, at: int, blamed: list[str]
 ) -> None:
@@ -259,11 +266,9 @@ async def test_an_error_after_each_restore_is_held_against_the_snapshot(
     assert (found, copy.restorer.failure) == (blamed, LACKS_STATE % "POST /")
 
 
-async def test_an_error_that_comes_without_a_snapshot_too_is_not_held_against_one(
-    copy: Copy, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.usefixtures("no_pauses")
+async def test_an_error_that_comes_without_a_snapshot_too_is_not_held_against_one(copy: Copy) -> None:
     starts: list[int] = []
-    monkeypatch.setattr(Rebuilds, "_wait_longer", lambda self, now: None)  # a dozen pauses would take minutes
     copy.applier.due = lambda before, after: False
 
     async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
@@ -288,11 +293,11 @@ async def test_an_error_that_comes_without_a_snapshot_too_is_not_held_against_on
     ],
     ids=["the fresh service loads", "the older snapshot shows more", "the refusal has passed"],
 )
+@pytest.mark.usefixtures("no_pauses")
 async def test_errors_on_the_way_back_neither_hide_lost_state_nor_pass_for_it(
-    copy: Copy, wrong: list[tuple[int, int]], blamed: list[str], monkeypatch: pytest.MonkeyPatch
+    copy: Copy, wrong: list[tuple[int, int]], blamed: list[str]
 ) -> None:
     """Each start in turn gives one of the `wrong` answers: to that command, with that status."""
-    monkeypatch.setattr(Rebuilds, "_wait_longer", lambda self, now: None)
     found: list[str] = []
     left = [*wrong]
     copy.store.require_proofs()
