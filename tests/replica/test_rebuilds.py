@@ -46,7 +46,7 @@ async def test_twice_at_one_command_is_too_often_and_what_moves_is_named(three: 
 
 @pytest.mark.parametrize("order", [1, -1])
 async def test_a_field_that_comes_and_goes_is_named_and_no_snapshot_is_blamed(rebuilds: Rebuilds, order: int) -> None:
-    rebuilds.go_back = lambda command, request, status: True
+    rebuilds.go_back = lambda answer: True
     first, second = [differs(4, body=b"a"), differs(4, body=b"a", etag=b"1")][::order]
     rebuilds.judge(first, 0)
     assert rebuilds.judge(second, 1) == "command 4 (POST /orders): etag"
@@ -54,7 +54,7 @@ async def test_a_field_that_comes_and_goes_is_named_and_no_snapshot_is_blamed(re
 
 async def test_chance_is_named_also_if_the_first_answer_was_not_kept(rebuilds: Rebuilds) -> None:
     """That is so for a copy that was far ahead of the majority."""
-    rebuilds.go_back = lambda command, request, status: True
+    rebuilds.go_back = lambda answer: True
     rebuilds.judge(differs(4), 0)
     assert rebuilds.judge(differs(4, status=b"200", etag=b"1"), 1).endswith(": the body")
     assert rebuilds.judge(differs(4, status=b"200", etag=b"2"), 2).endswith(": etag")
@@ -80,7 +80,7 @@ async def test_one_wrong_answer_after_each_restore_is_put_down_to_the_snapshot(
 
 async def test_an_earlier_snapshot_that_gives_another_wrong_answer_is_blamed_too(rebuilds: Rebuilds) -> None:
     """A forgotten total is lower by another amount."""
-    rebuilds.was_restored, rebuilds.go_back = lambda: True, lambda command, request, status: True
+    rebuilds.was_restored, rebuilds.go_back = lambda: True, lambda answer: True
     for now in (0, 1):
         rebuilds.judge(differs(4, body=b"30"), now)
     assert rebuilds.judge(differs(4, body=b"90"), 2).endswith(AFTER_A_RESTORE)
@@ -91,7 +91,7 @@ async def test_earlier_snapshots_that_go_wrong_elsewhere_are_blamed_too(
     rebuilds: Rebuilds, at: tuple[int, ...]
 ) -> None:
     """The oldest gets only one try, since the copy has differed so often by then."""
-    rebuilds.was_restored, rebuilds.go_back = lambda: True, lambda command, request, status: command != at[2]
+    rebuilds.was_restored, rebuilds.go_back = lambda: True, lambda answer: answer.command != at[2]
     for now, index in enumerate((at[0], at[0], at[1], at[1])):
         rebuilds.judge(differs(index, body=b"30"), now)
     assert rebuilds.judge(differs(at[2], body=b"30"), 4).endswith(AFTER_A_RESTORE)

@@ -266,6 +266,26 @@ async def test_an_error_after_each_restore_is_held_against_the_snapshot(
     assert (found, copy.restorer.failure) == (blamed, LACKS_STATE % "POST /")
 
 
+async def test_a_proven_snapshot_is_blamed_though_the_copy_has_given_up_on_the_way(
+    copy: Copy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A service that starts slowly has had its longest pause before its fifth start."""
+    monkeypatch.setattr(limits, "LOADING_SECONDS_MAX", 0.0)
+    found: list[str] = []
+    copy.applier.due = lambda before, after: False
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"24" and copy.restorer.restored_index == 20:
+            writer.write(http(b"", 404))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer, copy.restorer.on_state_missing = answer, found.append
+    await copy.process.kill()
+    await until(lambda: copy.restorer.restored_index == 10 and copy.recovery.ready)
+    assert (found, bool(copy.majority.rulings.unable)) == (["POST /"], True)
+
+
 @pytest.mark.usefixtures("no_pauses")
 async def test_an_error_that_comes_without_a_snapshot_too_is_not_held_against_one(copy: Copy) -> None:
     starts: list[int] = []
@@ -290,8 +310,16 @@ async def test_an_error_that_comes_without_a_snapshot_too_is_not_held_against_on
         ([(24, 200)] * 3 + [(1, 404)] * 2, ["POST /"]),
         ([(24, 500)] * 5 + [(24, 200)] * 2, ["POST /"]),
         ([(24, 404)] * 2 + [(23, 500), (22, 500), (21, 500)], []),
+        ([(24, 404)] * 4 + [(21, 500)], ["POST /"]),
+        ([(24, 404)] * 7, []),
     ],
-    ids=["the fresh service loads", "the older snapshot shows more", "the refusal has passed"],
+    ids=[
+        "the fresh service loads",
+        "the older snapshot shows more",
+        "the refusal has passed",
+        "the last start has an accident",
+        "the refusal passes at the older snapshot",
+    ],
 )
 @pytest.mark.usefixtures("no_pauses")
 async def test_errors_on_the_way_back_neither_hide_lost_state_nor_pass_for_it(

@@ -13,6 +13,7 @@ import structlog
 
 from outlive import limits
 from outlive.replica.answers import TRY_LATER, listed
+from outlive.replica.blame import WrongAnswer
 from outlive.replica.letters import AFTER_A_RESTORE, AFTER_AN_OMISSION
 from outlive.replica.majority import Majority, Trouble
 from outlive.types import Index
@@ -36,10 +37,10 @@ class Rebuilds:
     """The differences of one copy since it was last ready."""
 
     def __init__(self, majority: Majority) -> None:
-        self.go_back: Callable[[Index, str, int], bool] = lambda command, request, status: False
-        """Has the copy start from before its snapshot, because of this request; False if it can't."""
-        self.on_repeated_error: Callable[[Index, str, int], None] = lambda command, request, status: None
-        """Told of a request that has got the same wrong error twice in a row, while the service may be loading."""
+        self.go_back: Callable[[WrongAnswer], bool] = lambda answer: False
+        """Has the copy start from before its snapshot, because of this answer; False if it can't."""
+        self.on_error: Callable[[WrongAnswer], None] = lambda error: None
+        """Told of each wrong answer that a service may also give while it loads."""
         self.was_restored: Callable[[], bool] = lambda: False
         """Whether the service started from a snapshot that its own version took."""
         self._majority = majority
@@ -73,10 +74,10 @@ class Rebuilds:
         if not self.pause:  # it has not had to wait yet
             self._failing_since = now
         why, is_to_blame = trouble.why, trouble.blame == "copy"
+        if trouble.transient and is_to_blame:
+            self.on_error(_answer_in(trouble))
         if trouble.transient and self.pause < limits.LOADING_SECONDS_MAX:
             self._wait_longer(now)
-            if is_to_blame and (trouble.at, trouble.status) == (self._last.at, self._last.status):
-                self.on_repeated_error(trouble.at, trouble.name, trouble.status)
             why += (UNLESS if is_to_blame else "") + ("" if self._majority.loading.says_when_loaded else LOADING)
         elif is_to_blame and self._is_one_too_many(trouble):
             if trouble.parts and (trouble.at, trouble.parts) == (self._last.at, self._last.parts):
@@ -111,7 +112,7 @@ class Rebuilds:
 
     def _goes_back(self, trouble: Trouble) -> bool:
         """An answer that is another one each time goes by chance, whatever the start."""
-        return not _moving_part(self._last, trouble) and self.go_back(trouble.at, trouble.name, trouble.status)
+        return not _moving_part(self._last, trouble) and self.go_back(_answer_in(trouble))
 
     def _give_up(self, trouble: Trouble) -> str:
         """Tell all replicas, and return what differs.
@@ -138,6 +139,10 @@ class Rebuilds:
         self._majority.rebuilds_failed = True
         self.pause, self._in_a_row = limits.BACKOFF_SECONDS_MAX, 0
         return differing
+
+
+def _answer_in(trouble: Trouble) -> WrongAnswer:
+    return WrongAnswer(trouble.at, trouble.name, trouble.status)
 
 
 def _moving_part(one: Trouble, other: Trouble) -> str:

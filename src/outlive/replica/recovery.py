@@ -12,7 +12,8 @@ Six parts keep count of cycles that come to nothing:
     `Recheck`       the starts after a difference; it may keep the next difference from `Rebuilds`
     `Rebuilds`      differences in a row, and the time that a service gets to load
     `Inquest`       ends soon after the same commands
-    `Restorer`      starts from one snapshot; it begins anew wherever `_reset_restore_counts` is called
+    `Restorer`      starts from one snapshot; it begins anew wherever `_reset_restore_counts` is called.
+                    Its `blame` keeps their wrong answers until the copy is ready
     `_outvoted_at`  the one restart that a `contract` copy gets on its own files, before they are emptied
     the service     the pause before its next start; it does not grow after `_reset_penalties`
 
@@ -91,7 +92,7 @@ class Recovery:
         if restorer is not None:
             self._inquest.doubt_snapshot = restorer.doubt_if_unproven
             self._rebuilds.go_back = restorer.go_back
-            self._rebuilds.on_repeated_error = restorer.note_repeated_error
+            self._rebuilds.on_error = lambda error: restorer.blame.note_error(restorer.restored_index, error)
             self._rebuilds.was_restored = restorer.has_restored_own
             self._majority.rulings.on_undone_before_log = functools.partial(self._need_snapshot_after, restorer)
         self.recheck = Recheck(restorer, self._majority) if restorer is not None and mode != "contract" else None
@@ -247,6 +248,8 @@ class Recovery:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 task.result()
+            if self._restorer is not None:
+                self._restorer.blame.note_right(self._restorer.restored_index, self._majority.agreement.confirmed)
             if differing.done():
                 why = self._count_difference(differing.result())
             elif overtaken.done():

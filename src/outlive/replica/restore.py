@@ -10,12 +10,13 @@ There are five ways to an earlier start. Each has the store doubt the snapshot, 
 
     when                                                   where       is it a `failure`?
     the driver can't put it in, at two starts in a row     `restore`   yes
-    the copy did not get ready in RESTORES_MAX starts      `restore`   as the last row, after `note_repeated_error`;
-                                                                       else no: the cause may lie elsewhere
+    the copy did not get ready in RESTORES_MAX starts      `restore`   if `blame` finds so
     the service keeps ending after one command             `inquest`   no
     the service does not show the snapshot's state         `confirm`   see the table there
-    a command keeps getting a wrong answer after it        `go_back`   once an earlier start has given the right one,
-                                                                       or a peer's snapshot has skipped it
+    a command keeps getting a wrong answer after it        `go_back`   if `blame` finds so
+
+An error in place of a success takes whichever of two ways ends first. `Rebuilds` calls `go_back` once its pause has
+grown to LOADING_SECONDS_MAX. A service that starts quickly has had its RESTORES_MAX starts long before that.
 
 `start_early` doubts none, and holds for one start only (see `recheck`). It is the counterpart of `go_back`:
 
@@ -36,7 +37,7 @@ from outlive import limits
 from outlive.errors import OutliveError, StorageBroken
 from outlive.ordering import Ordering
 from outlive.paths import exists
-from outlive.replica.answers import TRY_LATER, is_lasting_refusal
+from outlive.replica.blame import Blame, WrongAnswer
 from outlive.replica.drivers import StateDriver, Unavailable
 from outlive.replica.excuses import Excuses
 from outlive.replica.sessions import SessionTable
@@ -79,16 +80,6 @@ class Doubt(NamedTuple):
     """This version migrates it to something else at each start."""
     unread: bool = False
     """The check broke off, as it does if somebody kills the service."""
-
-
-class _Detour(NamedTuple):
-    """Why an earlier start is tried: a command kept getting a wrong answer after this snapshot, the newest such."""
-
-    snapshot: Snapshot
-    command: Index
-    request: str
-    may_have_passed: bool
-    """It may have come of a fault that is over by now. Then it counts only until a later drill passes."""
 
 
 class RestoreFailed(Exception):
@@ -134,6 +125,7 @@ class Restorer:
         """A later version's snapshot did not suit the service, which has started from an earlier one of its own."""
         self.is_early = False
         """The service has the start that `start_early` asked for."""
+        self.blame = Blame()
         self._store = store
         self._driver = driver
         self._ordering = ordering
@@ -151,8 +143,6 @@ class Restorer:
         """Those that took the snapshots which were given up."""
         self._restored: Snapshot | None = None
         """What the present service was given."""
-        self._detour: _Detour | None = None
-        """From `go_back` or `note_repeated_error` until `note_ready`."""
         self._all_failed = False
         """Every snapshot here was given up since a service last took one, so an earlier one is no way out."""
         self._by_chance: dict[bytes, Doubt] = {}
@@ -258,6 +248,8 @@ class Restorer:
         if self._restores[snapshot.hash] >= limits.RESTORES_MAX:
             del self._restores[snapshot.hash]
             self._store.doubt(snapshot)
+            if snapshot.manifest.version == self.version:
+                self.blame.charge_errors(snapshot)
             what = f"snapshot {snapshot.index} was restored {limits.RESTORES_MAX} times, and the copy never got ready"
             raise RestoreFailed(f"{what}: the cause may lie elsewhere (see above), but an earlier start is tried, too")
         loop = asyncio.get_running_loop()
@@ -339,34 +331,18 @@ class Restorer:
             self.rolled_back = True
             raise PassedOver(f"{ROLLED_BACK}: {why}")
 
-    def go_back(self, command: Index, request: str, status: int) -> bool:
-        """Have the next start be an earlier one, since a command keeps getting a wrong answer; False if that is no use.
+    def go_back(self, answer: WrongAnswer) -> bool:
+        """Have the next start be an earlier one, since a command keeps getting a wrong answer.
 
         A snapshot that no drill has tried may lack an id counter. Writes would be refused as if the service went by
         chance, and after a restart of all copies they would serve what came of the wrong ids.
+        Return False if going back is no use. That also clears the snapshots that were given up on the way here.
         """
         if self._restored and self.doubt_if_unproven():
-            self._keep_detour(_Detour(self._restored, command, request, status in (503, *TRY_LATER)))
+            self.blame.charge(self._restored, answer)
             return True
-        self._detour = None
+        self.blame.withdraw_charges()
         return False
-
-    def note_repeated_error(self, command: Index, request: str, status: int) -> None:
-        """Learn that a command has got the same wrong error twice, as one does whose user the export has forgotten.
-
-        The service may be loading, so it gets ever longer pauses. It has used up RESTORES_MAX long before `go_back`.
-        """
-        if (snapshot := self._restored) is None:
-            if self._detour is not None and self._detour.command == command:
-                self._detour = None  # it comes without a snapshot too
-        elif not self.has_migrated and self._restores[snapshot.hash] >= limits.RESTORES_MAX:
-            may_have_passed = not is_lasting_refusal(status) or command == snapshot.index + 1
-            self._keep_detour(_Detour(snapshot, command, request, may_have_passed))
-
-    def _keep_detour(self, detour: _Detour) -> None:
-        """The first reason for an earlier start stays, unless a surer one comes."""
-        if self._detour is None or (self._detour.may_have_passed and not detour.may_have_passed):
-            self._detour = detour
 
     def doubt_if_unproven(self) -> bool:
         """Pass over the service's snapshot if no drill has tried it, and there is an earlier start; say whether so."""
@@ -380,17 +356,14 @@ class Restorer:
         """Learn that the copy has given the agreed answers. If that took an earlier start, the snapshot is to blame."""
         self.reset_counts()
         self._store.in_restore = None
-        wrong, self._detour = self._detour, None
-        if wrong is None or wrong.command in excused:
+        if (charge := self.blame.verdict(self.restored_index, excused)) is None:
             return
-        if wrong.snapshot.index <= self.restored_index < wrong.command:
-            return  # it has agreed without an earlier start: that was damaged, or a peer's snapshot came first
-        why = LACKS_STATE % wrong.request
-        log.error("a snapshot leaves state out", index=wrong.snapshot.index, why=why)
-        self._give_up(wrong.snapshot, why)
-        is_skipped = self.restored_index >= wrong.command  # by a peer's snapshot
-        if not (is_skipped or wrong.may_have_passed):
-            self.on_state_missing(wrong.request)
+        why = LACKS_STATE % charge.answer.request
+        log.error("a snapshot leaves state out", index=charge.snapshot.index, why=why)
+        self._note_failure(charge.snapshot, why)
+        self._pass_over(charge.snapshot)
+        if charge.is_sure:
+            self.on_state_missing(charge.answer.request)
 
     def reset_counts(self) -> None:
         """Don't count the starts so far against a snapshot: the copy got ready, or something else was to blame."""
@@ -410,10 +383,6 @@ class Restorer:
     def _before(self, snapshot: Snapshot) -> list[Snapshot]:
         """Return the earlier snapshots from which the log leads on."""
         return [other for other in self._store.held if self._ordering.base.slot <= other.slot < snapshot.slot]
-
-    def _give_up(self, snapshot: Snapshot, why: str) -> None:
-        self._note_failure(snapshot, why)
-        self._pass_over(snapshot)
 
     def _note_failure(self, snapshot: Snapshot, why: str) -> None:
         self._failure, self._failed_at = why, max(self._failed_at, snapshot.slot)

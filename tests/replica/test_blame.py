@@ -1,0 +1,70 @@
+"""Which wrong answers count against a snapshot. `test_recheck.py` has the same with whole copies."""
+
+from pathlib import Path
+
+import pytest
+from tests.storage.made import CLUSTER, made
+
+from outlive.replica.blame import Blame, Charge, WrongAnswer
+from outlive.replica.excuses import Excuses
+from outlive.storage.snapshot_file import Snapshot
+from outlive.storage.snapshots import SnapshotStore
+
+NOT_FOUND = WrongAnswer(24, "POST /likes", 404)
+
+
+@pytest.fixture
+def snapshot(tmp_path: Path) -> Snapshot:
+    return made(SnapshotStore(tmp_path, CLUSTER), 20)
+
+
+def after_errors(times: int, error: WrongAnswer = NOT_FOUND) -> Blame:
+    blame = Blame()
+    for _ in range(times):
+        blame.note_error(20, error)
+    return blame
+
+
+@pytest.mark.parametrize(
+    ("times", "command", "status", "is_sure"),
+    [(1, 24, 404, None), (2, 24, 404, False), (3, 24, 404, True), (5, 21, 404, False), (5, 24, 429, False)],
+)
+def test_how_sure_an_error_makes_it(
+    snapshot: Snapshot, times: int, command: int, status: int, is_sure: bool | None
+) -> None:
+    error = WrongAnswer(command, "POST /likes", status)
+    blame = after_errors(times, error)
+    blame.charge_errors(snapshot)
+    assert blame.verdict(10, Excuses()) == (None if is_sure is None else Charge(snapshot, error, is_sure))
+    assert blame.verdict(10, Excuses()) is None
+
+
+def test_errors_count_only_once_their_snapshot_is_given_up() -> None:
+    """Else a service that was loading would have its snapshot blamed, when a peer's overtakes it."""
+    assert after_errors(4).verdict(30, Excuses()) is None
+
+
+@pytest.mark.parametrize(("until", "is_blamed"), [(23, True), (24, False)])
+def test_errors_count_until_their_snapshot_leads_to_the_right_answer(
+    snapshot: Snapshot, until: int, is_blamed: bool
+) -> None:
+    blame = after_errors(3)
+    blame.note_right(20, until)
+    blame.charge_errors(snapshot)
+    assert (blame.verdict(10, Excuses()) is not None) == is_blamed
+
+
+@pytest.mark.parametrize(("start", "is_sure"), [(10, True), (20, None), (23, None), (24, False)])
+def test_the_verdict_goes_by_the_start_that_got_ready(snapshot: Snapshot, start: int, is_sure: bool | None) -> None:
+    blame = Blame()
+    blame.charge(snapshot, NOT_FOUND)
+    assert blame.verdict(start, Excuses()) == (None if is_sure is None else Charge(snapshot, NOT_FOUND, is_sure))
+
+
+def test_an_excused_answer_does_not_hide_another(snapshot: Snapshot) -> None:
+    blame, other = Blame(), WrongAnswer(25, "POST /items", 201)
+    blame.charge(snapshot, NOT_FOUND)
+    blame.charge(snapshot, other)
+    excused = Excuses()
+    excused.add(24, 24, lost=False)
+    assert blame.verdict(10, excused) == Charge(snapshot, other, is_sure=True)
