@@ -27,7 +27,7 @@ def after_errors(times: int, error: WrongAnswer = NOT_FOUND) -> Blame:
 
 @pytest.mark.parametrize(
     ("times", "command", "status", "is_sure"),
-    [(1, 24, 404, None), (2, 24, 404, False), (3, 24, 404, True), (5, 21, 404, False), (5, 24, 429, False)],
+    [(1, 24, 404, None), (2, 24, 404, True), (5, 21, 404, False), (5, 24, 429, False)],
 )
 def test_how_sure_an_error_makes_it(
     snapshot: Snapshot, times: int, command: int, status: int, is_sure: bool | None
@@ -68,3 +68,23 @@ def test_an_excused_answer_does_not_hide_another(snapshot: Snapshot) -> None:
     excused = Excuses()
     excused.add(24, 24, lost=False)
     assert blame.verdict(10, excused) == Charge(snapshot, other, is_sure=True)
+
+
+@pytest.mark.parametrize(("accidents", "is_sure"), [(1, True), (2, False)])
+def test_a_refusal_that_has_not_come_lately_may_have_passed(snapshot: Snapshot, accidents: int, is_sure: bool) -> None:
+    blame = after_errors(3)
+    for number in range(accidents):
+        blame.note_error(20, WrongAnswer(21 + number, "POST /items", 500))
+    blame.charge_errors(snapshot)
+    assert blame.verdict(10, Excuses()) == Charge(snapshot, NOT_FOUND, is_sure)
+
+
+@pytest.mark.parametrize(("times", "status", "is_sure"), [(1, 404, False), (2, 404, None), (2, 503, True)])
+def test_the_same_error_from_the_start_that_got_ready_speaks_for_the_snapshot(
+    snapshot: Snapshot, times: int, status: int, is_sure: bool | None
+) -> None:
+    blame = after_errors(5)
+    blame.charge_errors(snapshot)
+    for _ in range(times):
+        blame.note_error(10, NOT_FOUND._replace(status=status))
+    assert blame.verdict(10, Excuses()) == (None if is_sure is None else Charge(snapshot, NOT_FOUND, is_sure))

@@ -5,13 +5,14 @@ A service that loads, or a lock that is released, can look the same. So there ar
 
 1. A snapshot is *charged* when it is given up:
 
-       it is given up by                        for                               the charge is
-       `Restorer.go_back`                       any wrong answer                  sure, but for "try again later"
-       `Restorer.restore`, after RESTORES_MAX   an error that came twice from it  sure for a refusal that came three
-                                                                                  times, unless at the first command
+       it is given up by                        for                        the charge is sure
+       `Restorer.go_back`                       any wrong answer           unless that says "try again later"
+       `Restorer.restore`, after RESTORES_MAX   an error that came twice   if that is a refusal, is one of the last two
+                                                                           errors, and is not at the first command
 
-2. A charge is withdrawn if its command gets the right answer from that snapshot or a later one. It is also withdrawn
-   if any one start gives the same error twice and then the right answer, for that error passes by itself.
+2. A charge is withdrawn if its command gets the right answer from that snapshot or a later one.
+   An earlier start may give the same error before it gives the right answer. Then the error seems to pass by itself:
+   after one such error the charge is not sure any more, and after two it is withdrawn.
 3. Once the copy is ready, the surest charge that is left is the `verdict`, and everything is forgotten.
 
 A sure verdict keeps the log for as long as this version runs. Any other keeps it until a later drill passes.
@@ -19,16 +20,17 @@ A start is named by the index of its snapshot, or by 0 for the beginning of the 
 """
 
 from collections import Counter, deque
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 from outlive.replica.answers import TRY_LATER, is_lasting_refusal
 from outlive.replica.excuses import Excuses
+from outlive.replica.majority import Trouble
 from outlive.replica.notes import FOR_EVER
 from outlive.storage.snapshot_file import Snapshot
 from outlive.types import Index
 
 KEPT_MAX = 64
-"""Of errors, and of charges. A start adds at most one of each, and a copy may never get ready."""
+"""Of errors, and of charges: a copy may never get ready."""
 
 
 class WrongAnswer(NamedTuple):
@@ -37,6 +39,11 @@ class WrongAnswer(NamedTuple):
     command: Index
     request: str
     status: int
+
+    @classmethod
+    def of(cls, trouble: Trouble) -> Self:
+        """Return the answer that this trouble is about."""
+        return cls(trouble.at, trouble.name, trouble.status)
 
 
 class Charge(NamedTuple):
@@ -64,20 +71,28 @@ class Blame:
         self._add(Charge(snapshot, answer, is_sure=answer.status not in (503, *TRY_LATER)))
 
     def charge_errors(self, snapshot: Snapshot) -> None:
-        """Hold against a snapshot the errors that came from it again and again."""
-        for error, times in self._repeated(snapshot.index).items():
-            is_first = error.command == snapshot.index + 1  # as at a service that is still loading
-            self._add(Charge(snapshot, error, is_lasting_refusal(error.status) and times > 2 and not is_first))
+        """Hold against a snapshot the errors that came from it more than once. The last start may have an accident."""
+        errors = self._errors_from(snapshot.index)
+        for error in errors:
+            if errors.count(error) > 1:
+                is_first = error.command == snapshot.index + 1  # as at a service that is still loading
+                self._add(
+                    Charge(snapshot, error, is_lasting_refusal(error.status) and error in errors[-2:] and not is_first)
+                )
 
     def note_right(self, start: Index, until: Index) -> None:
         """Learn that a start has given the agreed answers up to command `until`."""
-        passing = self._repeated(start)
+        passed = Counter(error for error in self._errors_from(start) if error.command <= until)
 
         def is_cured(since: Index, answer: WrongAnswer) -> bool:
-            return start < answer.command <= until and (since <= start or answer in passing)
+            return since <= start < answer.command <= until or passed[answer] > 1
 
         self._errors = deque((error for error in self._errors if not is_cured(*error)), KEPT_MAX)
-        self._charges = [one for one in self._charges if not is_cured(one.snapshot.index, one.answer)]
+        self._charges = [
+            one._replace(is_sure=one.is_sure and not passed[one.answer])
+            for one in self._charges
+            if not is_cured(one.snapshot.index, one.answer)
+        ]
 
     def withdraw_charges(self) -> None:
         """The earliest start that is worth a try goes wrong too, so no later one is to blame."""
@@ -102,7 +117,5 @@ class Blame:
         if charge not in self._charges and len(self._charges) < KEPT_MAX:
             self._charges.append(charge)
 
-    def _repeated(self, start: Index) -> dict[WrongAnswer, int]:
-        """Return how often each error has come from this start, if more than once."""
-        counts = Counter(error for since, error in self._errors if since == start)
-        return {error: times for error, times in counts.items() if times > 1}
+    def _errors_from(self, start: Index) -> list[WrongAnswer]:
+        return [error for since, error in self._errors if since == start]

@@ -39,8 +39,6 @@ class Rebuilds:
     def __init__(self, majority: Majority) -> None:
         self.go_back: Callable[[WrongAnswer], bool] = lambda answer: False
         """Has the copy start from before its snapshot, because of this answer; False if it can't."""
-        self.on_error: Callable[[WrongAnswer], None] = lambda error: None
-        """Told of each wrong answer that a service may also give while it loads."""
         self.was_restored: Callable[[], bool] = lambda: False
         """Whether the service started from a snapshot that its own version took."""
         self._majority = majority
@@ -74,8 +72,6 @@ class Rebuilds:
         if not self.pause:  # it has not had to wait yet
             self._failing_since = now
         why, is_to_blame = trouble.why, trouble.blame == "copy"
-        if trouble.transient and is_to_blame:
-            self.on_error(_answer_in(trouble))
         if trouble.transient and self.pause < limits.LOADING_SECONDS_MAX:
             self._wait_longer(now)
             why += (UNLESS if is_to_blame else "") + ("" if self._majority.loading.says_when_loaded else LOADING)
@@ -112,7 +108,7 @@ class Rebuilds:
 
     def _goes_back(self, trouble: Trouble) -> bool:
         """An answer that is another one each time goes by chance, whatever the start."""
-        return not _moving_part(self._last, trouble) and self.go_back(_answer_in(trouble))
+        return not _moving_part(self._last, trouble) and self.go_back(WrongAnswer.of(trouble))
 
     def _give_up(self, trouble: Trouble) -> str:
         """Tell all replicas, and return what differs.
@@ -139,10 +135,6 @@ class Rebuilds:
         self._majority.rebuilds_failed = True
         self.pause, self._in_a_row = limits.BACKOFF_SECONDS_MAX, 0
         return differing
-
-
-def _answer_in(trouble: Trouble) -> WrongAnswer:
-    return WrongAnswer(trouble.at, trouble.name, trouble.status)
 
 
 def _moving_part(one: Trouble, other: Trouble) -> str:

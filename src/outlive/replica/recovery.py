@@ -34,6 +34,7 @@ from outlive.errors import LogsDiffer
 from outlive.ordering import Ordering
 from outlive.replica.answers import is_lasting_refusal
 from outlive.replica.apply import Applier
+from outlive.replica.blame import WrongAnswer
 from outlive.replica.failures import Failures
 from outlive.replica.inquest import SEARCHING, Inquest
 from outlive.replica.majority import Trouble
@@ -92,7 +93,6 @@ class Recovery:
         if restorer is not None:
             self._inquest.doubt_snapshot = restorer.doubt_if_unproven
             self._rebuilds.go_back = restorer.go_back
-            self._rebuilds.on_error = lambda error: restorer.blame.note_error(restorer.restored_index, error)
             self._rebuilds.was_restored = restorer.has_restored_own
             self._majority.rulings.on_undone_before_log = functools.partial(self._need_snapshot_after, restorer)
         self.recheck = Recheck(restorer, self._majority) if restorer is not None and mode != "contract" else None
@@ -272,6 +272,8 @@ class Recovery:
 
     def _count_difference(self, trouble: Trouble) -> str:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
+        if self._restorer is not None and trouble.transient and trouble.blame == "copy":
+            self._restorer.blame.note_error(self._restorer.restored_index, WrongAnswer.of(trouble))
         if self.recheck is not None and (next_start := self.recheck.take(trouble)):
             return f"{trouble.command}: {trouble.why}; {next_start}"
         if trouble.blame == "request":

@@ -17,6 +17,7 @@ There are five ways to an earlier start. Each has the store doubt the snapshot, 
 
 An error in place of a success takes whichever of two ways ends first. `Rebuilds` calls `go_back` once its pause has
 grown to LOADING_SECONDS_MAX. A service that starts quickly has had its RESTORES_MAX starts long before that.
+Only a 503 always waits for the first way, since it has the count of starts begin anew.
 
 `start_early` doubts none, and holds for one start only (see `recheck`). It is the counterpart of `go_back`:
 

@@ -23,7 +23,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Rulings       answers to be given anew             Majority, which tells Recovery, and Copy for Drill
     Rulings       answers that bind no more            Agreement
     Rulings       a command undone before the log      Recovery, which waits for a later snapshot
-    Rebuilds      an error, or a need to go back       Restorer with its Blame, as set by Recovery
+    Rebuilds      a need for an earlier start          Restorer, as set by Recovery
     Inquest       a snapshot that may end the service  Restorer, likewise
     Restorer      a snapshot that lacks state          ReadBack
     Recheck       one more start that it needs         Recovery, by `Majority.on_rebuild`
