@@ -556,3 +556,14 @@ async def test_a_snapshot_that_rots_after_it_was_chosen_has_failed_no_restore(tm
     with pytest.raises(RestoreFailed, match="put aside meanwhile"):
         await restorer.restore(snapshot)
     assert not restorer.failure
+
+
+async def test_a_copy_that_catches_up_by_its_first_snapshot_warns_of_nothing(copy: Copy) -> None:
+    copy.run()
+    await copy.ready()
+    with capture_logs() as logs:
+        made(copy.store, 20, b"20\n" + b"\n".join(bodies(1, 20)))
+        copy.recovery.starter.begin_again()
+        copy.deliver(*range(1, 21))
+        await until(lambda: copy.restorer.restored_index == 20 and copy.recovery.ready)
+    assert [line["log_level"] for line in logs if line["event"] == "service is rebuilt"] == ["info"]

@@ -99,7 +99,7 @@ ONE_READER = "%s answers all reads meanwhile; to see what another copy holds, as
 UNDECIDED_HINT = "a copy that is away or behind may settle it; else see `outlive deadletter list`"
 LONG_OPEN = (
     "writes wait for command %d, since no majority has given one answer to it yet - that passes if services are only"
-    " starting; if the replicas can't settle it, `outlive deadletter list` will have it"
+    " starting or taking a snapshot; if the replicas can't settle it, `outlive deadletter list` will have it"
 )
 FALLS_BEHIND = (
     "%s does not keep up with the writes: if another replica fails, they wait until it has caught up"

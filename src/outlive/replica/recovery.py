@@ -51,6 +51,7 @@ log = structlog.get_logger(room="replica")
 
 State = Literal["starting", "replaying", "ready", "lagging", "down"]
 OTHER_START = "a newer snapshot has come, or the one that it started from was put aside"
+FIRST_SNAPSHOT = "it catches up by a peer's snapshot, which is no fault"
 
 
 class Recovery:
@@ -202,7 +203,7 @@ class Recovery:
         """Read the log to its end, and say what speaks against the state that the service was started with."""
         while not self._majority.ahead.caught_up:
             if self.starter.overtaken.is_set() or self._ordering.base.slot > self._applier.point:
-                return OTHER_START
+                return self._why_overtaken()
             await asyncio.sleep(limits.BACKOFF_SECONDS_MIN)
         if self._mode == "contract" and self._majority.wrong.at:
             return "it has brought a state along that differs from the majority's"
@@ -253,7 +254,7 @@ class Recovery:
             if differing.done():
                 why = self._count_difference(differing.result())
             elif overtaken.done():
-                why = OTHER_START
+                why = self._why_overtaken()
             elif failing.done():
                 why = failing.result()
             elif hanging.done():
@@ -264,11 +265,16 @@ class Recovery:
                 why = "the service has ended"
                 self.failures.service_ended(saw_calls=not ended_before)
             self.why_rebuilt = f"{why}; {SEARCHING}" if self._inquest.is_searching else why
-            log.warning("service is rebuilt", why=why, applied=self._applier.applied)
+            tell = log.info if why == FIRST_SNAPSHOT else log.warning
+            tell("service is rebuilt", why=why, applied=self._applier.applied)
         finally:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _why_overtaken(self) -> str:
+        """A new member starts from nothing, and only then hears that it needs a snapshot."""
+        return OTHER_START if self.starter.began_with else FIRST_SNAPSHOT
 
     def _count_difference(self, trouble: Trouble) -> str:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
