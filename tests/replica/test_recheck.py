@@ -16,7 +16,7 @@ from outlive.replica.majority import Trouble
 from outlive.replica.peers import CODEC, Answers
 from outlive.replica.rebuilds import Rebuilds
 from outlive.replica.recheck import Recheck
-from outlive.replica.restore import LACKS_STATE
+from outlive.replica.restore import LACKS_STATE, MAY_LACK_STATE
 from outlive.types import Outcome, ReplicaId
 
 LAST = 26
@@ -263,7 +263,31 @@ async def test_an_error_after_each_restore_is_held_against_the_snapshot(
     copy.keeper.answer, copy.restorer.on_state_missing = answer, found.append
     await copy.process.kill()
     await until(lambda: copy.restorer.restored_index == 10 and copy.recovery.ready)
-    assert (found, copy.restorer.failure) == (blamed, LACKS_STATE % "POST /")
+    assert (found, copy.restorer.failure) == (blamed, (LACKS_STATE if blamed else MAY_LACK_STATE) % "POST /")
+
+
+@pytest.mark.usefixtures("no_pauses")
+async def test_a_repeat_after_the_snapshot_does_not_hide_that_the_service_may_be_loading(tmp_path: Path) -> None:
+    found: list[str] = []
+    copy = Copy(1, tmp_path, Mesh(), depth=1)
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("POST") and copy.restorer.restored_index:
+            writer.write(http(b"", 404))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer, copy.restorer.on_state_missing = answer, found.append
+    copy.run()
+    try:
+        copy.deliver(*range(1, 11), 10, 11)
+        await copy.has_snapshot(10)
+        await copy.ready(12)
+        await copy.process.kill()
+        await until(lambda: copy.restorer.failure)
+        assert (found, copy.restorer.failure) == ([], MAY_LACK_STATE % "POST /")
+    finally:
+        await copy.close()
 
 
 async def test_a_proven_snapshot_is_blamed_though_the_copy_has_given_up_on_the_way(

@@ -46,6 +46,8 @@ class Loading:
     def restart(self) -> None:
         """The service was started, or its state was put in; not if a `contract` one goes on where it stood."""
         self._started_at = self._loop.time()
+        self.first_sent: Index = 0
+        """The first command that it has got since. Notes and repeats may come before that in the log."""
         self.has_served = False
         """Since then, it has answered a command with something else than 503. Until then, each end lengthens the pause
         before the next start, unless a command is set aside for it: the service may end at any request."""

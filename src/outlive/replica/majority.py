@@ -244,6 +244,7 @@ class Majority:
     def before_sending(self, index: Index) -> None:
         """Take note that the service is about to get a command."""
         self.may_hold = index
+        self.loading.first_sent = self.loading.first_sent or index
         if self.is_call_kept(index):
             self.last_call.write(SentCommand(index, on_trial=self.suspects.is_in_question(index)))
         agreement = self.agreement

@@ -13,7 +13,7 @@ import structlog
 
 from outlive import limits
 from outlive.replica.answers import TRY_LATER, listed
-from outlive.replica.blame import WrongAnswer
+from outlive.replica.charges import Evidence
 from outlive.replica.letters import AFTER_A_RESTORE, AFTER_AN_OMISSION
 from outlive.replica.majority import Majority, Trouble
 from outlive.types import Index
@@ -37,7 +37,7 @@ class Rebuilds:
     """The differences of one copy since it was last ready."""
 
     def __init__(self, majority: Majority) -> None:
-        self.go_back: Callable[[WrongAnswer], bool] = lambda answer: False
+        self.go_back: Callable[[Evidence], bool] = lambda answer: False
         """Has the copy start from before its snapshot, because of this answer; False if it can't."""
         self.was_restored: Callable[[], bool] = lambda: False
         """Whether the service started from a snapshot that its own version took."""
@@ -108,7 +108,7 @@ class Rebuilds:
 
     def _goes_back(self, trouble: Trouble) -> bool:
         """An answer that is another one each time goes by chance, whatever the start."""
-        return not _moving_part(self._last, trouble) and self.go_back(WrongAnswer.of(trouble))
+        return not _moving_part(self._last, trouble) and self.go_back(Evidence.of(trouble))
 
     def _give_up(self, trouble: Trouble) -> str:
         """Tell all replicas, and return what differs.

@@ -13,7 +13,7 @@ Six parts keep count of cycles that come to nothing:
     `Rebuilds`      differences in a row, and the time that a service gets to load
     `Inquest`       ends soon after the same commands
     `Restorer`      starts from one snapshot; it begins anew wherever `_reset_restore_counts` is called.
-                    Its `blame` keeps their wrong answers until the copy is ready
+                    Its `charges` keep their wrong answers until the copy is ready
     `_outvoted_at`  the one restart that a `contract` copy gets on its own files, before they are emptied
     the service     the pause before its next start; it does not grow after `_reset_penalties`
 
@@ -34,7 +34,7 @@ from outlive.errors import LogsDiffer
 from outlive.ordering import Ordering
 from outlive.replica.answers import is_lasting_refusal
 from outlive.replica.apply import Applier
-from outlive.replica.blame import WrongAnswer
+from outlive.replica.charges import Evidence
 from outlive.replica.failures import Failures
 from outlive.replica.inquest import SEARCHING, Inquest
 from outlive.replica.majority import Trouble
@@ -250,7 +250,7 @@ class Recovery:
             for task in done:
                 task.result()
             if self._restorer is not None:
-                self._restorer.blame.note_right(self._restorer.restored_index, self._majority.agreement.confirmed)
+                self._restorer.charges.note_right(self._restorer.restored_index, self._majority.agreement.confirmed)
             if differing.done():
                 why = self._count_difference(differing.result())
             elif overtaken.done():
@@ -279,7 +279,8 @@ class Recovery:
     def _count_difference(self, trouble: Trouble) -> str:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
         if self._restorer is not None and trouble.transient and trouble.blame == "copy":
-            self._restorer.blame.note_error(self._restorer.restored_index, WrongAnswer.of(trouble))
+            is_first = trouble.at == self._majority.loading.first_sent
+            self._restorer.charges.note_error(self._restorer.restored_index, Evidence.of(trouble), is_first=is_first)
         if self.recheck is not None and (next_start := self.recheck.take(trouble)):
             return f"{trouble.command}: {trouble.why}; {next_start}"
         if trouble.blame == "request":

@@ -10,14 +10,14 @@ There are five ways to an earlier start. Each has the store doubt the snapshot, 
 
     when                                                   where       is it a `failure`?
     the driver can't put it in, at two starts in a row     `restore`   yes
-    the copy did not get ready in RESTORES_MAX starts      `restore`   if `blame` finds so
+    the copy did not get ready in RESTORES_MAX starts      `restore`   if `charges` finds so
     the service keeps ending after one command             `inquest`   no
     the service does not show the snapshot's state         `confirm`   see the table there
-    a command keeps getting a wrong answer after it        `go_back`   if `blame` finds so
+    a command keeps getting a wrong answer after it        `go_back`   if `charges` finds so
 
-An error in place of a success takes whichever of two ways ends first. `Rebuilds` calls `go_back` once its pause has
-grown to LOADING_SECONDS_MAX. A service that starts quickly has had its RESTORES_MAX starts long before that.
-Only a 503 always waits for the first way, since it has the count of starts begin anew.
+An error in place of a success leads to the second row or the last, whichever comes first. `Rebuilds` calls `go_back`
+once its pause has grown to LOADING_SECONDS_MAX. A service that starts quickly has had RESTORES_MAX starts long before.
+Only a 503 always waits for `go_back`, since it has the count of starts begin anew.
 
 `start_early` doubts none, and holds for one start only (see `recheck`). It is the counterpart of `go_back`:
 
@@ -38,7 +38,7 @@ from outlive import limits
 from outlive.errors import OutliveError, StorageBroken
 from outlive.ordering import Ordering
 from outlive.paths import exists
-from outlive.replica.blame import Blame, WrongAnswer
+from outlive.replica.charges import Charges, Evidence
 from outlive.replica.drivers import StateDriver, Unavailable
 from outlive.replica.excuses import Excuses
 from outlive.replica.sessions import SessionTable
@@ -57,6 +57,7 @@ UNCONFIRMED_HINT = (
 OLD_VERSION_LACKS = "the version that took this snapshot left state out, so an earlier start is tried"
 ROLLED_BACK = "a later version took this snapshot, so this one starts from its own and executes the writes since"
 LACKS_STATE = "a start from a snapshot changes the answer to %s, and an earlier start does not: mend the export"
+MAY_LACK_STATE = "%s kept getting a wrong answer after a restore: check the export, unless a passing fault explains it"
 MAY_BE_MENDED = (
     "another version took that snapshot, so an earlier start is tried: if this one has mended the export, and the log"
     " is still whole, all is well once its first drill has passed"
@@ -126,7 +127,7 @@ class Restorer:
         """A later version's snapshot did not suit the service, which has started from an earlier one of its own."""
         self.is_early = False
         """The service has the start that `start_early` asked for."""
-        self.blame = Blame()
+        self.charges = Charges()
         self._store = store
         self._driver = driver
         self._ordering = ordering
@@ -250,7 +251,7 @@ class Restorer:
             del self._restores[snapshot.hash]
             self._store.doubt(snapshot)
             if snapshot.manifest.version == self.version:
-                self.blame.charge_errors(snapshot)
+                self.charges.charge_errors(snapshot)
             what = f"snapshot {snapshot.index} was restored {limits.RESTORES_MAX} times, and the copy never got ready"
             raise RestoreFailed(f"{what}: the cause may lie elsewhere (see above), but an earlier start is tried, too")
         loop = asyncio.get_running_loop()
@@ -332,17 +333,17 @@ class Restorer:
             self.rolled_back = True
             raise PassedOver(f"{ROLLED_BACK}: {why}")
 
-    def go_back(self, answer: WrongAnswer) -> bool:
+    def go_back(self, answer: Evidence) -> bool:
         """Have the next start be an earlier one, since a command keeps getting a wrong answer.
 
         A snapshot that no drill has tried may lack an id counter. Writes would be refused as if the service went by
         chance, and after a restart of all copies they would serve what came of the wrong ids.
-        Return False if going back is no use. That also clears the snapshots that were given up on the way here.
+        Return False if going back is no use. Snapshots that were given up on the way here are not blamed then.
         """
         if self._restored and self.doubt_if_unproven():
-            self.blame.charge(self._restored, answer)
+            self.charges.charge(self._restored, answer)
             return True
-        self.blame.withdraw_charges()
+        self.charges.withdraw_all()
         return False
 
     def doubt_if_unproven(self) -> bool:
@@ -357,10 +358,10 @@ class Restorer:
         """Learn that the copy has given the agreed answers. If that took an earlier start, the snapshot is to blame."""
         self.reset_counts()
         self._store.in_restore = None
-        if (charge := self.blame.verdict(self.restored_index, excused)) is None:
+        if (charge := self.charges.verdict(self.restored_index, excused)) is None:
             return
-        why = LACKS_STATE % charge.answer.request
-        log.error("a snapshot leaves state out", index=charge.snapshot.index, why=why)
+        why = (LACKS_STATE if charge.is_sure else MAY_LACK_STATE) % charge.answer.request
+        log.error("a snapshot seems to leave state out", index=charge.snapshot.index, why=why)
         self._note_failure(charge.snapshot, why)
         self._pass_over(charge.snapshot)
         if charge.is_sure:

@@ -25,6 +25,7 @@ Whoever listens is set as `on_something`: here, or by a part that is given the o
     Rulings       a command undone before the log      Recovery, which waits for a later snapshot
     Rebuilds      a need for an earlier start          Restorer, as set by Recovery
     Inquest       a snapshot that may end the service  Restorer, likewise
+    Recovery      each start's errors, and its reach   Charges, which Restorer asks for a verdict
     Restorer      a snapshot that lacks state          ReadBack
     Recheck       one more start that it needs         Recovery, by `Majority.on_rebuild`
     Recheck       snapshots that lack state            ReadBack, and Majority, which has Rulings refuse all writes

@@ -7,16 +7,24 @@ A service that loads, or a lock that is released, can look the same. So there ar
 
        it is given up by                        for                        the charge is sure
        `Restorer.go_back`                       any wrong answer           unless that says "try again later"
-       `Restorer.restore`, after RESTORES_MAX   an error that came twice   if that is a refusal, is one of the last two
-                                                                           errors, and is not at the first command
+       `Restorer.restore`, after RESTORES_MAX   an error that came twice   if it is a refusal, one of the last two
+                                                                           errors, and not at the first write
 
 2. A charge is withdrawn if its command gets the right answer from that snapshot or a later one.
    An earlier start may give the same error before it gives the right answer. Then the error seems to pass by itself:
    after one such error the charge is not sure any more, and after two it is withdrawn.
 3. Once the copy is ready, the surest charge that is left is the `verdict`, and everything is forgotten.
 
+In the example, with a service that starts in a second:
+
+    start     command 24   what follows
+    20        404          `Rebuilds` has the next start pause, for it may be loading; `note_error`
+    20, 4 x   404          the same, with longer pauses; then snapshot 20 is given up, and `charge_errors`
+    10        201          the copy is ready, and the `verdict` is sure
+
 A sure verdict keeps the log for as long as this version runs. Any other keeps it until a later drill passes.
-A start is named by the index of its snapshot, or by 0 for the beginning of the log.
+Without drills a verdict is only told, and the log is cut as ever.
+A start is named by the index of its snapshot; 0 is the beginning of the log, or a `contract` service's own files.
 """
 
 from collections import Counter, deque
@@ -33,7 +41,7 @@ KEPT_MAX = 64
 """Of errors, and of charges: a copy may never get ready."""
 
 
-class WrongAnswer(NamedTuple):
+class Evidence(NamedTuple):
     """What a copy gave in place of the agreed answer."""
 
     command: Index
@@ -50,51 +58,54 @@ class Charge(NamedTuple):
     """A snapshot, and the answer for which it was given up."""
 
     snapshot: Snapshot
-    answer: WrongAnswer
+    answer: Evidence
     is_sure: bool
 
 
-class Blame:
+class _Error(NamedTuple):
+    start: Index
+    answer: Evidence
+    is_first: bool
+
+
+class Charges:
     """What speaks against snapshots since the copy was last ready."""
 
     def __init__(self) -> None:
-        self._errors: deque[tuple[Index, WrongAnswer]] = deque(maxlen=KEPT_MAX)
-        """Each with its start."""
+        self._errors: deque[_Error] = deque(maxlen=KEPT_MAX)
         self._charges: list[Charge] = []
 
-    def note_error(self, start: Index, error: WrongAnswer) -> None:
-        """Learn of an error that a service may also give while it loads."""
-        self._errors.append((start, error))
+    def note_error(self, start: Index, answer: Evidence, *, is_first: bool) -> None:
+        """Learn of an error that may come of loading. That is likely if the write `is_first` at this service."""
+        self._errors.append(_Error(start, answer, is_first))
 
-    def charge(self, snapshot: Snapshot, answer: WrongAnswer) -> None:
+    def charge(self, snapshot: Snapshot, answer: Evidence) -> None:
         """Hold an answer against a snapshot, since neither rebuilds nor time have cured it."""
         self._add(Charge(snapshot, answer, is_sure=answer.status not in (503, *TRY_LATER)))
 
     def charge_errors(self, snapshot: Snapshot) -> None:
         """Hold against a snapshot the errors that came from it more than once. The last start may have an accident."""
-        errors = self._errors_from(snapshot.index)
+        errors = [error for error in self._errors if error.start == snapshot.index]
         for error in errors:
             if errors.count(error) > 1:
-                is_first = error.command == snapshot.index + 1  # as at a service that is still loading
-                self._add(
-                    Charge(snapshot, error, is_lasting_refusal(error.status) and error in errors[-2:] and not is_first)
-                )
+                is_sure = is_lasting_refusal(error.answer.status) and error in errors[-2:] and not error.is_first
+                self._add(Charge(snapshot, error.answer, is_sure))
 
     def note_right(self, start: Index, until: Index) -> None:
         """Learn that a start has given the agreed answers up to command `until`."""
-        passed = Counter(error for error in self._errors_from(start) if error.command <= until)
+        passed = Counter(one.answer for one in self._errors if one.start == start and one.answer.command <= until)
 
-        def is_cured(since: Index, answer: WrongAnswer) -> bool:
+        def is_cured(since: Index, answer: Evidence) -> bool:
             return since <= start < answer.command <= until or passed[answer] > 1
 
-        self._errors = deque((error for error in self._errors if not is_cured(*error)), KEPT_MAX)
+        self._errors = deque((one for one in self._errors if not is_cured(one.start, one.answer)), KEPT_MAX)
         self._charges = [
             one._replace(is_sure=one.is_sure and not passed[one.answer])
             for one in self._charges
             if not is_cured(one.snapshot.index, one.answer)
         ]
 
-    def withdraw_charges(self) -> None:
+    def withdraw_all(self) -> None:
         """The earliest start that is worth a try goes wrong too, so no later one is to blame."""
         self._charges.clear()
 
@@ -116,6 +127,3 @@ class Blame:
     def _add(self, charge: Charge) -> None:
         if charge not in self._charges and len(self._charges) < KEPT_MAX:
             self._charges.append(charge)
-
-    def _errors_from(self, start: Index) -> list[WrongAnswer]:
-        return [error for since, error in self._errors if since == start]

@@ -5,12 +5,12 @@ from pathlib import Path
 import pytest
 from tests.storage.made import CLUSTER, made
 
-from outlive.replica.blame import Blame, Charge, WrongAnswer
+from outlive.replica.charges import Charge, Charges, Evidence
 from outlive.replica.excuses import Excuses
 from outlive.storage.snapshot_file import Snapshot
 from outlive.storage.snapshots import SnapshotStore
 
-NOT_FOUND = WrongAnswer(24, "POST /likes", 404)
+NOT_FOUND = Evidence(24, "POST /likes", 404)
 
 
 @pytest.fixture
@@ -18,11 +18,11 @@ def snapshot(tmp_path: Path) -> Snapshot:
     return made(SnapshotStore(tmp_path, CLUSTER), 20)
 
 
-def after_errors(times: int, error: WrongAnswer = NOT_FOUND) -> Blame:
-    blame = Blame()
+def after_errors(times: int, error: Evidence = NOT_FOUND) -> Charges:
+    charges = Charges()
     for _ in range(times):
-        blame.note_error(20, error)
-    return blame
+        charges.note_error(20, error, is_first=error.command == 21)
+    return charges
 
 
 @pytest.mark.parametrize(
@@ -32,11 +32,11 @@ def after_errors(times: int, error: WrongAnswer = NOT_FOUND) -> Blame:
 def test_how_sure_an_error_makes_it(
     snapshot: Snapshot, times: int, command: int, status: int, is_sure: bool | None
 ) -> None:
-    error = WrongAnswer(command, "POST /likes", status)
-    blame = after_errors(times, error)
-    blame.charge_errors(snapshot)
-    assert blame.verdict(10, Excuses()) == (None if is_sure is None else Charge(snapshot, error, is_sure))
-    assert blame.verdict(10, Excuses()) is None
+    error = Evidence(command, "POST /likes", status)
+    charges = after_errors(times, error)
+    charges.charge_errors(snapshot)
+    assert charges.verdict(10, Excuses()) == (None if is_sure is None else Charge(snapshot, error, is_sure))
+    assert charges.verdict(10, Excuses()) is None
 
 
 def test_errors_count_only_once_their_snapshot_is_given_up() -> None:
@@ -48,43 +48,43 @@ def test_errors_count_only_once_their_snapshot_is_given_up() -> None:
 def test_errors_count_until_their_snapshot_leads_to_the_right_answer(
     snapshot: Snapshot, until: int, is_blamed: bool
 ) -> None:
-    blame = after_errors(3)
-    blame.note_right(20, until)
-    blame.charge_errors(snapshot)
-    assert (blame.verdict(10, Excuses()) is not None) == is_blamed
+    charges = after_errors(3)
+    charges.note_right(20, until)
+    charges.charge_errors(snapshot)
+    assert (charges.verdict(10, Excuses()) is not None) == is_blamed
 
 
 @pytest.mark.parametrize(("start", "is_sure"), [(10, True), (20, None), (23, None), (24, False)])
 def test_the_verdict_goes_by_the_start_that_got_ready(snapshot: Snapshot, start: int, is_sure: bool | None) -> None:
-    blame = Blame()
-    blame.charge(snapshot, NOT_FOUND)
-    assert blame.verdict(start, Excuses()) == (None if is_sure is None else Charge(snapshot, NOT_FOUND, is_sure))
+    charges = Charges()
+    charges.charge(snapshot, NOT_FOUND)
+    assert charges.verdict(start, Excuses()) == (None if is_sure is None else Charge(snapshot, NOT_FOUND, is_sure))
 
 
 def test_an_excused_answer_does_not_hide_another(snapshot: Snapshot) -> None:
-    blame, other = Blame(), WrongAnswer(25, "POST /items", 201)
-    blame.charge(snapshot, NOT_FOUND)
-    blame.charge(snapshot, other)
+    charges, other = Charges(), Evidence(25, "POST /items", 201)
+    charges.charge(snapshot, NOT_FOUND)
+    charges.charge(snapshot, other)
     excused = Excuses()
     excused.add(24, 24, lost=False)
-    assert blame.verdict(10, excused) == Charge(snapshot, other, is_sure=True)
+    assert charges.verdict(10, excused) == Charge(snapshot, other, is_sure=True)
 
 
 @pytest.mark.parametrize(("accidents", "is_sure"), [(1, True), (2, False)])
 def test_a_refusal_that_has_not_come_lately_may_have_passed(snapshot: Snapshot, accidents: int, is_sure: bool) -> None:
-    blame = after_errors(3)
+    charges = after_errors(3)
     for number in range(accidents):
-        blame.note_error(20, WrongAnswer(21 + number, "POST /items", 500))
-    blame.charge_errors(snapshot)
-    assert blame.verdict(10, Excuses()) == Charge(snapshot, NOT_FOUND, is_sure)
+        charges.note_error(20, Evidence(21 + number, "POST /items", 500), is_first=False)
+    charges.charge_errors(snapshot)
+    assert charges.verdict(10, Excuses()) == Charge(snapshot, NOT_FOUND, is_sure)
 
 
 @pytest.mark.parametrize(("times", "status", "is_sure"), [(1, 404, False), (2, 404, None), (2, 503, True)])
 def test_the_same_error_from_the_start_that_got_ready_speaks_for_the_snapshot(
     snapshot: Snapshot, times: int, status: int, is_sure: bool | None
 ) -> None:
-    blame = after_errors(5)
-    blame.charge_errors(snapshot)
+    charges = after_errors(5)
+    charges.charge_errors(snapshot)
     for _ in range(times):
-        blame.note_error(10, NOT_FOUND._replace(status=status))
-    assert blame.verdict(10, Excuses()) == (None if is_sure is None else Charge(snapshot, NOT_FOUND, is_sure))
+        charges.note_error(10, NOT_FOUND._replace(status=status), is_first=False)
+    assert charges.verdict(10, Excuses()) == (None if is_sure is None else Charge(snapshot, NOT_FOUND, is_sure))
