@@ -143,8 +143,7 @@ class Copy:
         self.recovery = Recovery(mode, self.process, self.ordering, self.applier, self.lane, self.pool, restorer)
         self.checkpoints.is_ready = lambda: self.recovery.ready
         self.transfer.on_overtaken = self.recovery.starter.begin_again
-        if self.recovery.recheck is not None:
-            self.transfer.keeps_log = self.recovery.recheck.needs_log
+        self.transfer.keeps_log, self.checkpoints.doubts_start = self.recovery.needs_log, self.recovery.doubts_start
         self._running: list[asyncio.Task[None]] = []
 
     def run(self) -> None:

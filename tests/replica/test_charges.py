@@ -5,8 +5,7 @@ from pathlib import Path
 import pytest
 from tests.storage.made import CLUSTER, made
 
-from outlive.replica.charges import Charge, Charges, Evidence
-from outlive.replica.excuses import Excuses
+from outlive.replica.charges import NEEDS_LOG_SECONDS_MAX, Charge, Charges, Evidence
 from outlive.storage.snapshot_file import Snapshot
 from outlive.storage.snapshots import SnapshotStore
 
@@ -18,10 +17,14 @@ def snapshot(tmp_path: Path) -> Snapshot:
     return made(SnapshotStore(tmp_path, CLUSTER), 20)
 
 
+def none_is_void(index: int) -> bool:
+    return False
+
+
 def after_errors(times: int, error: Evidence = NOT_FOUND) -> Charges:
-    charges = Charges()
+    charges = Charges(lambda: 0.0)
     for _ in range(times):
-        charges.note_error(20, error, is_first=error.command == 21)
+        charges.note_error(20, error, is_first=error.command == 21, is_earliest=False)
     return charges
 
 
@@ -35,13 +38,13 @@ def test_how_sure_an_error_makes_it(
     error = Evidence(command, "POST /likes", status)
     charges = after_errors(times, error)
     charges.charge_errors(snapshot)
-    assert charges.verdict(10, Excuses()) == (None if is_sure is None else Charge(snapshot, error, is_sure))
-    assert charges.verdict(10, Excuses()) is None
+    assert charges.verdict(10, none_is_void) == (None if is_sure is None else Charge(snapshot, error, is_sure))
+    assert charges.verdict(10, none_is_void) is None
 
 
 def test_errors_count_only_once_their_snapshot_is_given_up() -> None:
     """Else a service that was loading would have its snapshot blamed, when a peer's overtakes it."""
-    assert after_errors(4).verdict(30, Excuses()) is None
+    assert after_errors(4).verdict(30, none_is_void) is None
 
 
 @pytest.mark.parametrize(("until", "is_blamed"), [(23, True), (24, False)])
@@ -51,32 +54,30 @@ def test_errors_count_until_their_snapshot_leads_to_the_right_answer(
     charges = after_errors(3)
     charges.note_right(20, until)
     charges.charge_errors(snapshot)
-    assert (charges.verdict(10, Excuses()) is not None) == is_blamed
+    assert (charges.verdict(10, none_is_void) is not None) == is_blamed
 
 
 @pytest.mark.parametrize(("start", "is_sure"), [(10, True), (20, None), (23, None), (24, False)])
 def test_the_verdict_goes_by_the_start_that_got_ready(snapshot: Snapshot, start: int, is_sure: bool | None) -> None:
-    charges = Charges()
+    charges = Charges(lambda: 0.0)
     charges.charge(snapshot, NOT_FOUND)
-    assert charges.verdict(start, Excuses()) == (None if is_sure is None else Charge(snapshot, NOT_FOUND, is_sure))
+    assert charges.verdict(start, none_is_void) == (None if is_sure is None else Charge(snapshot, NOT_FOUND, is_sure))
 
 
 def test_an_excused_answer_does_not_hide_another(snapshot: Snapshot) -> None:
-    charges, other = Charges(), Evidence(25, "POST /items", 201)
+    charges, other = Charges(lambda: 0.0), Evidence(25, "POST /items", 201)
     charges.charge(snapshot, NOT_FOUND)
     charges.charge(snapshot, other)
-    excused = Excuses()
-    excused.add(24, 24, lost=False)
-    assert charges.verdict(10, excused) == Charge(snapshot, other, is_sure=True)
+    assert charges.verdict(10, lambda index: index == 24) == Charge(snapshot, other, is_sure=True)
 
 
 @pytest.mark.parametrize(("accidents", "is_sure"), [(1, True), (2, False)])
 def test_a_refusal_that_has_not_come_lately_may_have_passed(snapshot: Snapshot, accidents: int, is_sure: bool) -> None:
     charges = after_errors(3)
     for number in range(accidents):
-        charges.note_error(20, Evidence(21 + number, "POST /items", 500), is_first=False)
+        charges.note_error(20, Evidence(21 + number, "POST /items", 500), is_first=False, is_earliest=False)
     charges.charge_errors(snapshot)
-    assert charges.verdict(10, Excuses()) == Charge(snapshot, NOT_FOUND, is_sure)
+    assert charges.verdict(10, none_is_void) == Charge(snapshot, NOT_FOUND, is_sure)
 
 
 @pytest.mark.parametrize(("times", "status", "is_sure"), [(1, 404, False), (2, 404, None), (2, 503, True)])
@@ -86,5 +87,34 @@ def test_the_same_error_from_the_start_that_got_ready_speaks_for_the_snapshot(
     charges = after_errors(5)
     charges.charge_errors(snapshot)
     for _ in range(times):
-        charges.note_error(10, NOT_FOUND._replace(status=status), is_first=False)
-    assert charges.verdict(10, Excuses()) == (None if is_sure is None else Charge(snapshot, NOT_FOUND, is_sure))
+        charges.note_error(10, NOT_FOUND._replace(status=status), is_first=False, is_earliest=False)
+    assert charges.verdict(10, none_is_void) == (None if is_sure is None else Charge(snapshot, NOT_FOUND, is_sure))
+
+
+@pytest.mark.parametrize(
+    ("command", "status", "is_needed"), [(24, 404, True), (24, 500, True), (24, 503, False), (21, 404, False)]
+)
+def test_the_log_is_needed_unless_the_service_may_be_loading(command: int, status: int, is_needed: bool) -> None:
+    charges = after_errors(1, Evidence(command, "POST /likes", status))
+    assert charges.needs_log() == is_needed
+    charges.note_right(20, command)
+    assert not charges.needs_log()
+
+
+def test_the_log_is_let_go_once_its_earliest_start_fails_alike(snapshot: Snapshot) -> None:
+    """A copy that is sick for another reason may heal by a peer's snapshot."""
+    charges = after_errors(5)
+    assert charges.charge_errors(snapshot)
+    charges.note_error(0, NOT_FOUND, is_first=False, is_earliest=True)
+    charges.note_error(10, NOT_FOUND, is_first=False, is_earliest=False)
+    assert not charges.needs_log()
+
+
+def test_a_copy_that_never_gets_ready_does_not_keep_the_log_for_ever(snapshot: Snapshot) -> None:
+    now = 0.0
+    charges = Charges(lambda: now)
+    charges.charge(snapshot, NOT_FOUND)
+    assert charges.needs_log()
+    now = NEEDS_LOG_SECONDS_MAX
+    charges.note_error(10, NOT_FOUND, is_first=False, is_earliest=False)
+    assert not charges.needs_log()

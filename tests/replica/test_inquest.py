@@ -253,7 +253,7 @@ async def test_an_earlier_start_is_tried_before_a_command_is_blamed(tmp_path: Pa
         await copy.ready(11)
         await copy.process.kill()
         await until(lambda: copy.majority.rulings.fatal or (len(copy.process.lives) > 4 and copy.recovery.ready), 60)
-        assert (copy.majority.rulings.fatal is None) == only_restored
+        assert (copy.majority.rulings.fatal is None) == bool(copy.restorer.failure) == only_restored
     finally:
         await copy.close()
 

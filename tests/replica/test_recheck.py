@@ -262,8 +262,29 @@ async def test_an_error_after_each_restore_is_held_against_the_snapshot(
 
     copy.keeper.answer, copy.restorer.on_state_missing = answer, found.append
     await copy.process.kill()
-    await until(lambda: copy.restorer.restored_index == 10 and copy.recovery.ready)
+    await until(lambda: copy.restorer.failure and copy.recovery.ready)
     assert (found, copy.restorer.failure) == (blamed, (LACKS_STATE if blamed else MAY_LACK_STATE) % "POST /")
+
+
+@pytest.mark.usefixtures("no_pauses")
+async def test_the_log_is_kept_on_the_way_back_which_leads_straight_to_its_beginning(copy: Copy) -> None:
+    """Peers would cut it after their next drill, and their snapshot would skip the command."""
+    starts: list[tuple[int, bool]] = []
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"24":
+            starts.append((copy.restorer.restored_index, copy.transfer.keeps_log()))
+        if request.body == b"24" and copy.restorer.restored_index:
+            writer.write(http(b"", 404))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    taken: list[object] = []
+    copy.keeper.answer = answer
+    copy.checkpoints.on_taken = taken.append
+    await copy.process.kill()
+    await until(lambda: copy.restorer.failure and copy.recovery.ready)
+    assert (starts[1:], taken, copy.transfer.keeps_log()) == ([(20, True)] * 4 + [(0, True)], [], False)
 
 
 @pytest.mark.usefixtures("no_pauses")
@@ -306,7 +327,7 @@ async def test_a_proven_snapshot_is_blamed_though_the_copy_has_given_up_on_the_w
 
     copy.keeper.answer, copy.restorer.on_state_missing = answer, found.append
     await copy.process.kill()
-    await until(lambda: copy.restorer.restored_index == 10 and copy.recovery.ready)
+    await until(lambda: copy.restorer.failure and copy.recovery.ready)
     assert (found, bool(copy.majority.rulings.unable)) == (["POST /"], True)
 
 

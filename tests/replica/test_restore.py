@@ -18,7 +18,6 @@ from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applier
 from outlive.replica.checkpoints import Checkpoints, Schedule
 from outlive.replica.directory_driver import DirectoryDriver
-from outlive.replica.excuses import Excuses
 from outlive.replica.notes import Resume, Unrepeatable
 from outlive.replica.place import Place
 from outlive.replica.processes import processes_of
@@ -542,7 +541,7 @@ async def test_a_slow_start_keeps_its_snapshot_while_newer_ones_come(tmp_path: P
     for slot in (20, 30, 40):
         made(store, slot)
     snapshot.verify()
-    restorer.note_ready(Excuses())
+    restorer.note_ready(lambda index: False)
     made(store, 50)
     assert matching(tmp_path, "*") == sorted(one.path for one in store.held[:2])
 

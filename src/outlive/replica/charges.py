@@ -1,12 +1,12 @@
 """When a copy's wrong answers are held against the snapshot that it had started from.
 
-Say that the export forgets a user. From snapshot 20, command 24 gets 404 each time; from snapshot 10 it succeeds.
+Say that the export forgets a user. From snapshot 20, command 24 gets 404 each time; from the log it succeeds.
 A service that loads, or a lock that is released, can look the same. So there are three steps:
 
 1. A snapshot is *charged* when it is given up:
 
        it is given up by                        for                        the charge is sure
-       `Restorer.go_back`                       any wrong answer           unless that says "try again later"
+       `Restorer.go_back`                       a wrong answer, or an end  unless that says "try again later"
        `Restorer.restore`, after RESTORES_MAX   an error that came twice   if it is a refusal, one of the last two
                                                                            errors, and not at the first write
 
@@ -20,7 +20,11 @@ In the example, with a service that starts in a second:
     start     command 24   what follows
     20        404          `Rebuilds` has the next start pause, for it may be loading; `note_error`
     20, 4 x   404          the same, with longer pauses; then snapshot 20 is given up, and `charge_errors`
-    10        201          the copy is ready, and the `verdict` is sure
+    0         201          the copy is ready, and the `verdict` is sure
+
+The snapshot before may well lack the same, and five more pauses would take minutes. So the first charge for an error
+that does not look like loading is followed by one start from as early as the log allows.
+Until the verdict, the copy `needs_log`: a peer's snapshot would skip the command, and the loss would go untold.
 
 A sure verdict keeps the log for as long as this version runs. Any other keeps it until a later drill passes.
 Without drills a verdict is only told, and the log is cut as ever.
@@ -28,10 +32,10 @@ A start is named by the index of its snapshot; 0 is the beginning of the log, or
 """
 
 from collections import Counter, deque
+from collections.abc import Callable
 from typing import NamedTuple, Self
 
 from outlive.replica.answers import TRY_LATER, is_lasting_refusal
-from outlive.replica.excuses import Excuses
 from outlive.replica.majority import Trouble
 from outlive.replica.notes import FOR_EVER
 from outlive.storage.snapshot_file import Snapshot
@@ -39,6 +43,9 @@ from outlive.types import Index
 
 KEPT_MAX = 64
 """Of errors, and of charges: a copy may never get ready."""
+NEEDS_LOG_SECONDS_MAX = 1800.0
+"""Enough for five starts with the longest pauses, and a long replay."""
+_BUSY = 503, *TRY_LATER
 
 
 class Evidence(NamedTuple):
@@ -47,6 +54,7 @@ class Evidence(NamedTuple):
     command: Index
     request: str
     status: int
+    """0 if the service ends after the command."""
 
     @classmethod
     def of(cls, trouble: Trouble) -> Self:
@@ -65,31 +73,52 @@ class Charge(NamedTuple):
 class _Error(NamedTuple):
     start: Index
     answer: Evidence
-    is_first: bool
+    may_be_loading: bool
 
 
 class Charges:
     """What speaks against snapshots since the copy was last ready."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
         self._errors: deque[_Error] = deque(maxlen=KEPT_MAX)
         self._charges: list[Charge] = []
+        self._needs_log_until: float | None = None
+        """None until something speaks against a snapshot."""
 
-    def note_error(self, start: Index, answer: Evidence, *, is_first: bool) -> None:
-        """Learn of an error that may come of loading. That is likely if the write `is_first` at this service."""
-        self._errors.append(_Error(start, answer, is_first))
+    def needs_log(self) -> bool:
+        """Say whether an earlier start may yet show that a snapshot lacks state."""
+        is_open = bool(self._charges) or not all(error.may_be_loading for error in self._errors)
+        return is_open and self._needs_log_until is not None and self._clock() < self._needs_log_until
+
+    def note_error(self, start: Index, answer: Evidence, *, is_first: bool, is_earliest: bool) -> None:
+        """Learn of an error. `is_first`: it is the service's first write. `is_earliest`: no start is earlier."""
+        error = _Error(start, answer, may_be_loading=is_first or answer.status in _BUSY)
+        self._errors.append(error)
+        if error.may_be_loading:
+            return
+        if is_earliest and sum(one.answer == answer for one in self._errors) > 1:
+            self._needs_log_until = self._clock()  # the log is no help, and a peer's snapshot may be
+        elif not is_earliest:
+            self._ask_for_log()
 
     def charge(self, snapshot: Snapshot, answer: Evidence) -> None:
         """Hold an answer against a snapshot, since neither rebuilds nor time have cured it."""
-        self._add(Charge(snapshot, answer, is_sure=answer.status not in (503, *TRY_LATER)))
+        self._add(Charge(snapshot, answer, is_sure=answer.status not in _BUSY))
+        self._ask_for_log()
 
-    def charge_errors(self, snapshot: Snapshot) -> None:
-        """Hold against a snapshot the errors that came from it more than once. The last start may have an accident."""
+    def charge_errors(self, snapshot: Snapshot) -> bool:
+        """Hold against a snapshot the errors that came from it more than once; say whether the earliest start is next.
+
+        The last start may have had an accident, so the one before counts as well.
+        """
+        is_first_charge = not self._charges
         errors = [error for error in self._errors if error.start == snapshot.index]
-        for error in errors:
-            if errors.count(error) > 1:
-                is_sure = is_lasting_refusal(error.answer.status) and error in errors[-2:] and not error.is_first
-                self._add(Charge(snapshot, error.answer, is_sure))
+        repeated = [error for error in errors if errors.count(error) > 1]
+        telling = [error for error in repeated if error in errors[-2:] and not error.may_be_loading]
+        for error in repeated:
+            self._add(Charge(snapshot, error.answer, error in telling and is_lasting_refusal(error.answer.status)))
+        return is_first_charge and bool(telling)
 
     def note_right(self, start: Index, until: Index) -> None:
         """Learn that a start has given the agreed answers up to command `until`."""
@@ -109,20 +138,26 @@ class Charges:
         """The earliest start that is worth a try goes wrong too, so no later one is to blame."""
         self._charges.clear()
 
-    def verdict(self, start: Index, excused: Excuses) -> Charge | None:
+    def verdict(self, start: Index, is_void: Callable[[Index], bool]) -> Charge | None:
         """Return the first of the surest charges, now that the copy is ready from `start`.
 
+        A command that `is_void` needed no right answer, so it shows nothing.
         No charge is sure if that start is a peer's snapshot which skips the command: nothing has answered it anew.
         """
         self.note_right(start, FOR_EVER)
         left = [
             one._replace(is_sure=one.is_sure and start < one.answer.command)
             for one in self._charges
-            if one.answer.command not in excused
+            if not is_void(one.answer.command)
         ]
         self._errors.clear()
         self._charges.clear()
+        self._needs_log_until = None
         return max(left, key=lambda one: one.is_sure, default=None)
+
+    def _ask_for_log(self) -> None:
+        if self._needs_log_until is None:
+            self._needs_log_until = self._clock() + NEEDS_LOG_SECONDS_MAX
 
     def _add(self, charge: Charge) -> None:
         if charge not in self._charges and len(self._charges) < KEPT_MAX:

@@ -130,6 +130,8 @@ class Checkpoints:
         self.is_dying: Callable[[], bool] = lambda: False
         """Whether the service has ended, or has replaced itself: then the state that it gave may be empty."""
         self.is_ready: Callable[[], bool] = lambda: True
+        self.doubts_start: Callable[[], bool] = lambda: False
+        """Whether the copy is on its way back to an earlier start. A new snapshot would lead it forward again."""
         self.has_new_worker: Callable[[], bool] | None = None
         """Asked where the state is in memory, of which such a worker has none. Blocks."""
         self.uses_state_dir: Callable[[], bool] | None = None
@@ -231,7 +233,7 @@ class Checkpoints:
         in_inquest = self._applier.until != FOR_EVER
         # A copy that started from the middle of a retrial would be held to none of its answers.
         in_retrial = self._applier.majority.rulings.has_to_answer_anew(self._applier.applied)
-        if self._halted or in_inquest or in_retrial:
+        if self._halted or in_inquest or in_retrial or self.doubts_start():
             self._applier.resume(stretch)
         elif not self.under_way:
             self._respite.begin(stretch)

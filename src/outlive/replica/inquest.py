@@ -29,7 +29,8 @@ import structlog
 from outlive import limits
 from outlive.replica.apply import Applier
 from outlive.replica.calls import Answer, CallFailed
-from outlive.replica.letters import letter
+from outlive.replica.charges import Evidence
+from outlive.replica.letters import letter, request_line
 from outlive.replica.notes import FOR_EVER
 from outlive.replica.rebuilds import EARLIER_START
 from outlive.replica.upstream import Upstream
@@ -70,7 +71,7 @@ class Inquest:
     def __init__(self, applier: Applier, pool: Upstream) -> None:
         self.has_sent_dummy = False
         """To the present service. A handler may have taken that for a write, so it must get no other request."""
-        self.doubt_snapshot: Callable[[], bool] = lambda: False
+        self.go_back: Callable[[Evidence], bool] = lambda end: False
         """Has the next start be from before the service's snapshot; False if that is no use."""
         self._applier = applier
         self._rulings = applier.majority.rulings
@@ -223,7 +224,7 @@ class Inquest:
             log.warning("the service may end because of a command", first=self._cleared + 1, last=self._last)
 
     def _blame(self, command: Command) -> None:
-        if self.doubt_snapshot():
+        if self.go_back(Evidence(self._last, request_line(command.head), 0)):
             log.warning(ENDS_EACH_TIME, index=self._last, hint=EARLIER_START)
         else:
             self._rulings.fatal = letter(self._last, command, "ends later")

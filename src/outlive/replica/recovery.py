@@ -92,8 +92,7 @@ class Recovery:
         self._rebuilds = Rebuilds(self._majority)
         self._inquest = Inquest(applier, pool)
         if restorer is not None:
-            self._inquest.doubt_snapshot = restorer.doubt_if_unproven
-            self._rebuilds.go_back = restorer.go_back
+            self._rebuilds.go_back = self._inquest.go_back = restorer.go_back
             self._rebuilds.was_restored = restorer.has_restored_own
             self._majority.rulings.on_undone_before_log = functools.partial(self._need_snapshot_after, restorer)
         self.recheck = Recheck(restorer, self._majority) if restorer is not None and mode != "contract" else None
@@ -135,6 +134,27 @@ class Recovery:
         order = self._ordering.status()
         unanswered = max(0, self._majority.agreement.agreed - self._applier.applied)
         return unanswered + max(0, order.point_known - order.point)
+
+    def needs_log(self) -> bool:
+        """Say whether this copy has yet to find out if snapshots lack state. A peer's snapshot would hide that."""
+        return (self.recheck is not None and self.recheck.needs_log()) or self.doubts_start()
+
+    def doubts_start(self) -> bool:
+        """Say whether wrong answers may yet be held against a snapshot."""
+        if self._state == "replaying":
+            self._note_progress()  # or a copy that is far behind would take no shortcut after one accident
+        return self._restorer is not None and self._restorer.charges.needs_log()
+
+    def _note_progress(self) -> None:
+        if self._restorer is not None:
+            self._restorer.charges.note_right(self._restorer.restored_index, self._majority.agreement.confirmed)
+
+    def _is_void(self, index: Index) -> bool:
+        """Say whether the service did not have to give the agreed answer to a command."""
+        agreement = self._majority.agreement
+        return bool(
+            index in agreement.excuses or self._majority.rulings.of(index) or agreement.failure_if_left_out(index)
+        )
 
     def give_up_start(self, first: Index, last: Index) -> None:
         """Start over if this copy is not ready, and began with a snapshot from `first` to `last`: it is no good."""
@@ -249,8 +269,7 @@ class Recovery:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 task.result()
-            if self._restorer is not None:
-                self._restorer.charges.note_right(self._restorer.restored_index, self._majority.agreement.confirmed)
+            self._note_progress()
             if differing.done():
                 why = self._count_difference(differing.result())
             elif overtaken.done():
@@ -280,7 +299,7 @@ class Recovery:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
         if self._restorer is not None and trouble.transient and trouble.blame == "copy":
             is_first = trouble.at == self._majority.loading.first_sent
-            self._restorer.charges.note_error(self._restorer.restored_index, Evidence.of(trouble), is_first=is_first)
+            self._restorer.note_error(Evidence.of(trouble), is_first=is_first)
         if self.recheck is not None and (next_start := self.recheck.take(trouble)):
             return f"{trouble.command}: {trouble.why}; {next_start}"
         if trouble.blame == "request":
@@ -314,7 +333,7 @@ class Recovery:
             self.why_rebuilt, self._outvoted_at = "", 0
             self._majority.last_call.is_kept = False
             if self._restorer is not None:
-                self._restorer.note_ready(self._majority.agreement.excuses)
+                self._restorer.note_ready(self._is_void)
             if self.recheck is not None:
                 self.recheck.close_if_agreed()  # now, so that no status says ready without the result
             self._awake_at = self._loop.time()

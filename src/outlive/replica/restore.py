@@ -11,7 +11,7 @@ There are five ways to an earlier start. Each has the store doubt the snapshot, 
     when                                                   where       is it a `failure`?
     the driver can't put it in, at two starts in a row     `restore`   yes
     the copy did not get ready in RESTORES_MAX starts      `restore`   if `charges` finds so
-    the service keeps ending after one command             `inquest`   no
+    the service keeps ending after one command             `go_back`   if `charges` finds so; `inquest` calls it
     the service does not show the snapshot's state         `confirm`   see the table there
     a command keeps getting a wrong answer after it        `go_back`   if `charges` finds so
 
@@ -19,7 +19,7 @@ An error in place of a success leads to the second row or the last, whichever co
 once its pause has grown to LOADING_SECONDS_MAX. A service that starts quickly has had RESTORES_MAX starts long before.
 Only a 503 always waits for `go_back`, since it has the count of starts begin anew.
 
-`start_early` doubts none, and holds for one start only (see `recheck`). It is the counterpart of `go_back`:
+`start_early` doubts none, and holds for one start only. In a `recheck` it is the counterpart of `go_back`:
 
                      the snapshot lacks state, and was given to    the agreed answer is    what follows
     `go_back`        this copy, which is outvoted since then       right                   it serves from before that
@@ -40,7 +40,6 @@ from outlive.ordering import Ordering
 from outlive.paths import exists
 from outlive.replica.charges import Charges, Evidence
 from outlive.replica.drivers import StateDriver, Unavailable
-from outlive.replica.excuses import Excuses
 from outlive.replica.sessions import SessionTable
 from outlive.storage.snapshot_file import Snapshot
 from outlive.storage.snapshots import ALL_PROVEN, SnapshotStore
@@ -127,7 +126,7 @@ class Restorer:
         """A later version's snapshot did not suit the service, which has started from an earlier one of its own."""
         self.is_early = False
         """The service has the start that `start_early` asked for."""
-        self.charges = Charges()
+        self.charges = Charges(lambda: asyncio.get_running_loop().time())
         self._store = store
         self._driver = driver
         self._ordering = ordering
@@ -250,8 +249,9 @@ class Restorer:
         if self._restores[snapshot.hash] >= limits.RESTORES_MAX:
             del self._restores[snapshot.hash]
             self._store.doubt(snapshot)
-            if snapshot.manifest.version == self.version:
-                self.charges.charge_errors(snapshot)
+            if snapshot.manifest.version == self.version and self.charges.charge_errors(snapshot):
+                others = (one.index for one in self._store.held if one.manifest.version != self.version)
+                self.start_early(max(others, default=0))
             what = f"snapshot {snapshot.index} was restored {limits.RESTORES_MAX} times, and the copy never got ready"
             raise RestoreFailed(f"{what}: the cause may lie elsewhere (see above), but an earlier start is tried, too")
         loop = asyncio.get_running_loop()
@@ -334,31 +334,30 @@ class Restorer:
             raise PassedOver(f"{ROLLED_BACK}: {why}")
 
     def go_back(self, answer: Evidence) -> bool:
-        """Have the next start be an earlier one, since a command keeps getting a wrong answer.
+        """Have the next start be an earlier one, since a command keeps getting a wrong answer, or ends the service.
 
         A snapshot that no drill has tried may lack an id counter. Writes would be refused as if the service went by
         chance, and after a restart of all copies they would serve what came of the wrong ids.
         Return False if going back is no use. Snapshots that were given up on the way here are not blamed then.
         """
-        if self._restored and self.doubt_if_unproven():
-            self.charges.charge(self._restored, answer)
-            return True
-        self.charges.withdraw_all()
-        return False
-
-    def doubt_if_unproven(self) -> bool:
-        """Pass over the service's snapshot if no drill has tried it, and there is an earlier start; say whether so."""
         snapshot = self._restored if self.has_restored_own() else None
         if snapshot is None or self._store.is_proven(snapshot.hash) or not self._can_start_before(snapshot):
+            self.charges.withdraw_all()
             return False
         self._store.doubt(snapshot)
+        self.charges.charge(snapshot, answer)
         return True
 
-    def note_ready(self, excused: Excuses) -> None:
+    def note_error(self, answer: Evidence, *, is_first: bool) -> None:
+        """Learn of an error in place of the agreed answer; see `Charges.note_error`."""
+        is_earliest = _slot_of(self._restored) <= self._first_slot
+        self.charges.note_error(self.restored_index, answer, is_first=is_first, is_earliest=is_earliest)
+
+    def note_ready(self, is_void: Callable[[Index], bool]) -> None:
         """Learn that the copy has given the agreed answers. If that took an earlier start, the snapshot is to blame."""
         self.reset_counts()
         self._store.in_restore = None
-        if (charge := self.charges.verdict(self.restored_index, excused)) is None:
+        if (charge := self.charges.verdict(self.restored_index, is_void)) is None:
             return
         why = (LACKS_STATE if charge.is_sure else MAY_LACK_STATE) % charge.answer.request
         log.error("a snapshot seems to leave state out", index=charge.snapshot.index, why=why)

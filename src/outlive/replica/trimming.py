@@ -11,7 +11,7 @@ damaged record of theirs is still in somebody's log. Others hold nothing back, a
 
     the log is kept while                                 as told by           and on a low disk it is
     a restored service has answered wrongly (`misread`)   `doubts_snapshots`   kept
-    any replica has a `recheck` open                      `doubts_snapshots`   kept
+    any replica has a `recheck` or `charges` open         `doubts_snapshots`   kept
     the version is new (`grace`)                          `is_in_grace`        cut
 """
 

@@ -168,8 +168,9 @@ class Copy:
         )
         if self.transfer is not None:
             self.transfer.on_overtaken = self.recovery.starter.begin_again
-            if self.recovery.recheck is not None:
-                self.transfer.keeps_log = self.recovery.recheck.needs_log
+            self.transfer.keeps_log = self.recovery.needs_log
+        if self.checkpoints is not None:
+            self.checkpoints.doubts_start = self.recovery.doubts_start
         self.desk = AnswerDesk(ordering, applier, reads, self.tunnels, self.recovery, world, observe)
         others = MeshChannel(mesh, Channel.READS)
         self.one_copy = OneCopy(options.me, others, majority, reads, lambda: self.recovery.ready, new_id)
