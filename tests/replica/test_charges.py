@@ -118,3 +118,10 @@ def test_a_copy_that_never_gets_ready_does_not_keep_the_log_for_ever(snapshot: S
     now = NEEDS_LOG_SECONDS_MAX
     charges.note_error(10, NOT_FOUND, is_first=False, is_earliest=False)
     assert not charges.needs_log()
+
+
+def test_an_end_of_the_service_is_not_cured_by_the_answer_before_it(snapshot: Snapshot) -> None:
+    charges, end = Charges(lambda: 0.0), NOT_FOUND._replace(status=0)
+    charges.charge(snapshot, end)
+    charges.note_right(20, end.command)
+    assert charges.verdict(10, none_is_void) == Charge(snapshot, end, is_sure=True)

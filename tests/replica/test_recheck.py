@@ -353,17 +353,19 @@ async def test_an_error_that_comes_without_a_snapshot_too_is_not_held_against_on
     ("wrong", "blamed"),
     [
         ([(24, 200)] * 3 + [(1, 404)] * 2, ["POST /"]),
-        ([(24, 500)] * 5 + [(24, 200)] * 2, ["POST /"]),
+        ([(24, 500)] * 5 + [(3, 500)] + [(24, 200)] * 2, ["POST /"]),
         ([(24, 404)] * 2 + [(23, 500), (22, 500), (21, 500)], []),
         ([(24, 404)] * 4 + [(21, 500)], ["POST /"]),
-        ([(24, 404)] * 7, []),
+        ([(24, 404)] * 6, []),
+        ([(24, 404)] * 5 + [(3, 200)] * 2, ["POST /"]),
     ],
     ids=[
         "the fresh service loads",
         "the older snapshot shows more",
         "the refusal has passed",
         "the last start has an accident",
-        "the refusal passes at the older snapshot",
+        "the refusal comes from the log too",
+        "the log has an old answer that can't be repeated",
     ],
 )
 @pytest.mark.usefixtures("no_pauses")
@@ -384,8 +386,8 @@ async def test_errors_on_the_way_back_neither_hide_lost_state_nor_pass_for_it(
 
     copy.keeper.answer, copy.restorer.on_state_missing = answer, found.append
     await copy.process.kill()
-    await until(lambda: not left and copy.recovery.ready)
-    assert found == blamed
+    await until(lambda: all(command == 3 for command, _ in left) and copy.recovery.ready)  # no snapshot leads to 3
+    assert (found, copy.majority.rulings.halting) == (blamed, None)
 
 
 async def test_a_service_that_is_killed_gets_its_early_start_again(copy: Copy) -> None:

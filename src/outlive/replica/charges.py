@@ -23,8 +23,8 @@ In the example, with a service that starts in a second:
     0         201          the copy is ready, and the `verdict` is sure
 
 The snapshot before may well lack the same, and five more pauses would take minutes. So the first charge for an error
-that does not look like loading is followed by one start from as early as the log allows.
-Until the verdict, the copy `needs_log`: a peer's snapshot would skip the command, and the loss would go untold.
+that does not look like loading is followed by one start from as early as the log allows (`Restorer.is_leap`).
+After such an error, or after `go_back`, the copy `needs_log`: a peer's snapshot would skip the command and hide a loss.
 
 A sure verdict keeps the log for as long as this version runs. Any other keeps it until a later drill passes.
 Without drills a verdict is only told, and the log is cut as ever.
@@ -122,10 +122,11 @@ class Charges:
 
     def note_right(self, start: Index, until: Index) -> None:
         """Learn that a start has given the agreed answers up to command `until`."""
-        passed = Counter(one.answer for one in self._errors if one.start == start and one.answer.command <= until)
+        passed = Counter(one.answer for one in self._errors if one.start <= start < one.answer.command <= until)
 
         def is_cured(since: Index, answer: Evidence) -> bool:
-            return since <= start < answer.command <= until or passed[answer] > 1
+            may_end_yet = not answer.status and until != FOR_EVER
+            return (since <= start < answer.command <= until and not may_end_yet) or passed[answer] > 1
 
         self._errors = deque((one for one in self._errors if not is_cured(one.start, one.answer)), KEPT_MAX)
         self._charges = [

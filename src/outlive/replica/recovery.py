@@ -51,6 +51,7 @@ log = structlog.get_logger(room="replica")
 
 State = Literal["starting", "replaying", "ready", "lagging", "down"]
 OTHER_START = "a newer snapshot has come, or the one that it started from was put aside"
+LATER_START = "that was from the earliest start, so a later one is tried"
 FIRST_SNAPSHOT = "it catches up by a peer's snapshot, which is no fault"
 
 
@@ -300,6 +301,8 @@ class Recovery:
         if self._restorer is not None and trouble.transient and trouble.blame == "copy":
             is_first = trouble.at == self._majority.loading.first_sent
             self._restorer.note_error(Evidence.of(trouble), is_first=is_first)
+        if self._restorer is not None and self._restorer.is_leap and trouble.blame == "copy":
+            return f"{trouble.command}: {trouble.why}; {LATER_START}"  # or an old answer could stop all writes
         if self.recheck is not None and (next_start := self.recheck.take(trouble)):
             return f"{trouble.command}: {trouble.why}; {next_start}"
         if trouble.blame == "request":

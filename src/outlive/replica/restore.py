@@ -136,6 +136,8 @@ class Restorer:
         """No snapshot before this slot will do, even if the log leads on from it."""
         self._early: Slot | None = None
         """Where the next start is, if not at the newest snapshot; 0 for the beginning of the log."""
+        self._leaps = False
+        """`charges` has asked for the last early start, and the copy has not been ready since."""
         self._failure = ""
         """Why the last restore failed; see `failure` for how long that counts."""
         self._failed_at: Slot = 0
@@ -162,6 +164,11 @@ class Restorer:
     def restored_index(self) -> Index:
         """Of the snapshot that the service was given; 0 for none."""
         return 0 if self._restored is None else self._restored.index
+
+    @property
+    def is_leap(self) -> bool:
+        """Whether this start has skipped snapshots that nothing speaks against yet. They are tried if it fails."""
+        return self.is_early and self._leaps
 
     def has_restored_own(self) -> bool:
         """Say whether the service was given a snapshot that its own version took."""
@@ -227,6 +234,7 @@ class Restorer:
 
     def start_early(self, since: Index) -> None:
         """Have the next start be the oldest from index `since` on. Another version may have executed what is before."""
+        self._leaps = False
         starts = (0, 0), *((snapshot.slot, snapshot.index) for snapshot in self._store.held)
         self._early = min((slot for slot, index in starts if slot >= self._first_slot and index >= since), default=None)
 
@@ -252,6 +260,7 @@ class Restorer:
             if snapshot.manifest.version == self.version and self.charges.charge_errors(snapshot):
                 others = (one.index for one in self._store.held if one.manifest.version != self.version)
                 self.start_early(max(others, default=0))
+                self._leaps = True
             what = f"snapshot {snapshot.index} was restored {limits.RESTORES_MAX} times, and the copy never got ready"
             raise RestoreFailed(f"{what}: the cause may lie elsewhere (see above), but an earlier start is tried, too")
         loop = asyncio.get_running_loop()
@@ -356,7 +365,7 @@ class Restorer:
     def note_ready(self, is_void: Callable[[Index], bool]) -> None:
         """Learn that the copy has given the agreed answers. If that took an earlier start, the snapshot is to blame."""
         self.reset_counts()
-        self._store.in_restore = None
+        self._store.in_restore, self._leaps = None, False
         if (charge := self.charges.verdict(self.restored_index, is_void)) is None:
             return
         why = (LACKS_STATE if charge.is_sure else MAY_LACK_STATE) % charge.answer.request
