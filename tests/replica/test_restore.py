@@ -16,6 +16,7 @@ from outlive import limits
 from outlive.paths import matching
 from outlive.protocols.fields import HttpLimits
 from outlive.replica.apply import Applier
+from outlive.replica.charges import Evidence
 from outlive.replica.checkpoints import Checkpoints, Schedule
 from outlive.replica.directory_driver import DirectoryDriver
 from outlive.replica.notes import Resume, Unrepeatable
@@ -566,3 +567,21 @@ async def test_a_copy_that_catches_up_by_its_first_snapshot_warns_of_nothing(cop
         copy.deliver(*range(1, 21))
         await until(lambda: copy.restorer.restored_index == 20 and copy.recovery.ready)
     assert [line["log_level"] for line in logs if line["event"] == "service is rebuilt"] == ["info"]
+
+
+async def test_a_copy_leaps_to_its_earliest_start_only_once(tmp_path: Path) -> None:
+    """A `contract` service may be unable to start there, and would never get to the snapshot in between."""
+    store, driver = SnapshotStore(tmp_path / "snapshots", CLUSTER), DirectoryDriver(tmp_path / "place")
+    restorer = Restorer(store, driver, MemoryOrdering([batch_of(command(n)) for n in range(30)]), _nobody)
+    older, newer = (made(store, slot, driver=driver.name) for slot in (10, 20))
+    error, starts = Evidence(24, "POST /", 404), []
+    for _ in range(2):
+        for _ in range(2):
+            restorer.charges.note_error(20, error, is_first=False, is_earliest=False)
+        assert not restorer.go_back(error)
+        restorer._restores[newer.hash] = limits.RESTORES_MAX
+        with pytest.raises(RestoreFailed):
+            await restorer.restore(newer)
+        starts.append(await restorer.newest())
+        restorer.reconsider()
+    assert starts == [None, older]

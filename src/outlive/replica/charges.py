@@ -22,9 +22,8 @@ In the example, with a service that starts in a second:
     20, 4 x   404          the same, with longer pauses; then snapshot 20 is given up, and `charge_errors`
     0         201          the copy is ready, and the `verdict` is sure
 
-The snapshot before may well lack the same, and five more pauses would take minutes. So the first charge for an error
-that does not look like loading is followed by one start from as early as the log allows (`Restorer.is_leap`).
-After such an error, or after `go_back`, the copy `needs_log`: a peer's snapshot would skip the command and hide a loss.
+The start from 0 is a *leap* (see `restore`). After an error that does not look like loading, or after `go_back`, the
+copy `needs_log`: a peer's snapshot would skip the command and hide a loss.
 
 A sure verdict keeps the log for as long as this version runs. Any other keeps it until a later drill passes.
 Without drills a verdict is only told, and the log is cut as ever.
@@ -108,17 +107,16 @@ class Charges:
         self._ask_for_log()
 
     def charge_errors(self, snapshot: Snapshot) -> bool:
-        """Hold against a snapshot the errors that came from it more than once; say whether the earliest start is next.
+        """Hold against a snapshot the errors that came from it more than once; say whether one is unlike loading.
 
         The last start may have had an accident, so the one before counts as well.
         """
-        is_first_charge = not self._charges
         errors = [error for error in self._errors if error.start == snapshot.index]
         repeated = [error for error in errors if errors.count(error) > 1]
         telling = [error for error in repeated if error in errors[-2:] and not error.may_be_loading]
         for error in repeated:
             self._add(Charge(snapshot, error.answer, error in telling and is_lasting_refusal(error.answer.status)))
-        return is_first_charge and bool(telling)
+        return bool(telling)
 
     def note_right(self, start: Index, until: Index) -> None:
         """Learn that a start has given the agreed answers up to command `until`."""
@@ -136,7 +134,7 @@ class Charges:
         ]
 
     def withdraw_all(self) -> None:
-        """The earliest start that is worth a try goes wrong too, so no later one is to blame."""
+        """Going back is no use any more, so no snapshot that was given up so far is to blame. The errors stay."""
         self._charges.clear()
 
     def verdict(self, start: Index, is_void: Callable[[Index], bool]) -> Charge | None:

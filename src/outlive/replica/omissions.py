@@ -147,8 +147,9 @@ class Omissions:
                 self._found_before.add(index)
             else:
                 self.leave_out(index, statuses[index])
-                log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
                 self._chosen.add(index)
+                if index > start:
+                    log.warning(LEFT_OUT, index=index, hint="have the service change nothing in a request that fails")
         self.in_this_replay = sorted(index for index in self._chosen if index > start)
 
     def leave_out(self, index: Index, status: int) -> None:

@@ -19,6 +19,10 @@ An error in place of a success leads to the second row or the last, whichever co
 once its pause has grown to LOADING_SECONDS_MAX. A service that starts quickly has had RESTORES_MAX starts long before.
 Only a 503 always waits for `go_back`, since it has the count of starts begin anew.
 
+The snapshot before may well lack the same, and five more pauses for each would take minutes. So if the error in the
+second row is unlike loading, the copy *leaps*: it tries the earliest start, by `start_early`. If that goes wrong,
+`Recovery` counts no difference, and the skipped snapshots have their turn. An open `recheck` chooses its own start.
+
 `start_early` doubts none, and holds for one start only. In a `recheck` it is the counterpart of `go_back`:
 
                      the snapshot lacks state, and was given to    the agreed answer is    what follows
@@ -137,7 +141,9 @@ class Restorer:
         self._early: Slot | None = None
         """Where the next start is, if not at the newest snapshot; 0 for the beginning of the log."""
         self._leaps = False
-        """`charges` has asked for the last early start, and the copy has not been ready since."""
+        """The last early start that was asked for is a leap, and the copy has not been ready since."""
+        self._has_leapt = False
+        """Since the copy was last ready."""
         self._failure = ""
         """Why the last restore failed; see `failure` for how long that counts."""
         self._failed_at: Slot = 0
@@ -258,9 +264,7 @@ class Restorer:
             del self._restores[snapshot.hash]
             self._store.doubt(snapshot)
             if snapshot.manifest.version == self.version and self.charges.charge_errors(snapshot):
-                others = (one.index for one in self._store.held if one.manifest.version != self.version)
-                self.start_early(max(others, default=0))
-                self._leaps = True
+                self._leap_from(snapshot)
             what = f"snapshot {snapshot.index} was restored {limits.RESTORES_MAX} times, and the copy never got ready"
             raise RestoreFailed(f"{what}: the cause may lie elsewhere (see above), but an earlier start is tried, too")
         loop = asyncio.get_running_loop()
@@ -278,6 +282,13 @@ class Restorer:
         self._restores[snapshot.hash] += 1
         seconds = round(loop.time() - started_at, 3)
         log.info("service restored", index=snapshot.index, bytes=snapshot.service_size, seconds=seconds)
+
+    def _leap_from(self, snapshot: Snapshot) -> None:
+        """Skip the snapshots before this one, if there are any. Only once: some services can't start so early."""
+        if not self._has_leapt and any(one.slot > self._first_slot for one in self._before(snapshot)):
+            others = (one.index for one in self._store.held if one.manifest.version != self.version)
+            self.start_early(max(others, default=0))
+            self._leaps = self._has_leapt = True
 
     async def confirm(self, snapshot: Snapshot) -> None:
         """Raise RestoreFailed if the running service lacks some of the snapshot; or may, and can start earlier.
@@ -365,7 +376,8 @@ class Restorer:
     def note_ready(self, is_void: Callable[[Index], bool]) -> None:
         """Learn that the copy has given the agreed answers. If that took an earlier start, the snapshot is to blame."""
         self.reset_counts()
-        self._store.in_restore, self._leaps = None, False
+        self._store.in_restore = None
+        self._leaps = self._has_leapt = False
         if (charge := self.charges.verdict(self.restored_index, is_void)) is None:
             return
         why = (LACKS_STATE if charge.is_sure else MAY_LACK_STATE) % charge.answer.request

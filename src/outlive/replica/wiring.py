@@ -41,6 +41,8 @@ Nor is it told of a ruling: its sweep looks at `Majority.last_set_aside`.
 Questions are set the same way. Suspects asks Reads whether the service `is_reading`, before it lets a suspect in.
 The ordering asks Recovery whether the copy `keeps_up`, before it lets a newcomer vote.
 It asks Agreement for the `spare_voters`, and removes no other. Transfer asks it for the `gap_end`.
+Transfer asks Recovery whether it `needs_log`, for a recheck or for charges, and tells all peers. Each Trimmer then
+hears from its Transfer that the log is wanted. Checkpoints asks Recovery about the charges alone (`doubts_start`).
 Questions about real directories and processes are set by `ops/compose.py`: `Starter.can_be_emptied`,
 `is_port_shared` of the driver and of Samples, and `has_new_worker` and `uses_state_dir` of Checkpoints.
 Applier sets two itself. The lane asks it whether to be `patient` with a command.
