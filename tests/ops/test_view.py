@@ -210,6 +210,7 @@ def test_restarts_of_a_service_are_counted_after_it_is_back() -> None:
     assert view.restarts([READY | {"restarts": 0}, READY | {"restarts": 1, "executes": True}]) == []
     line = "restarts of the service (r1: 2), after a fault or for a peer's snapshot: `outlive logs` says which"
     assert view.restarts([READY | {"restarts": 2}]) == [line]
+    assert view.restarts([READY | {"restarts": 1, "catch_ups": 1}]) == []
 
 
 def test_a_replica_that_cannot_record_its_answers_is_named() -> None:

@@ -567,6 +567,7 @@ async def test_a_copy_that_catches_up_by_its_first_snapshot_warns_of_nothing(cop
         copy.deliver(*range(1, 21))
         await until(lambda: copy.restorer.restored_index == 20 and copy.recovery.ready)
     assert [line["log_level"] for line in logs if line["event"] == "service is rebuilt"] == ["info"]
+    assert (copy.process.restarts, copy.recovery.catch_ups) == (1, 1)
 
 
 async def test_a_copy_leaps_to_its_earliest_start_only_once(tmp_path: Path) -> None:

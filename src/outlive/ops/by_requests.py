@@ -129,6 +129,7 @@ class ByRequests:
             "answers": self._config.answers,
             "app_pid": copy.service.pid,
             "restarts": copy.service.restarts,
+            "catch_ups": copy.recovery.catch_ups,
             "keeps_restarting": isinstance(copy.service, ChildService) and copy.service.keeps_restarting,
             "several_workers": several_workers and self._config.state != "directory",
             "why_not_up": copy.why_not_up,

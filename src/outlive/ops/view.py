@@ -186,7 +186,8 @@ def progress(rows: Sequence[Row]) -> list[str]:
 
 def restarts(rows: Sequence[Row]) -> list[str]:
     """Where a service by requests has ended or was rebuilt. Once it is back, nothing else would show that."""
-    counts = [f"{row['name']}: {row['restarts']}" for row in rows if row.get("restarts") and "executes" not in row]
+    faults = {row["name"]: row.get("restarts", 0) - row.get("catch_ups", 0) for row in rows if "executes" not in row}
+    counts = [f"{name}: {count}" for name, count in faults.items() if count > 0]
     return [RESTARTS % ", ".join(counts)] if counts else []
 
 

@@ -75,6 +75,8 @@ class Recovery:
         self.on_ready: Callable[[bool], None] = lambda ready: None
         self.why_rebuilt = ""
         """Why the service was last rebuilt; empty once it is ready again."""
+        self.catch_ups = 0
+        """How often a service that began with nothing has made room for a snapshot. Such a restart is no fault."""
         self._mode = mode
         self._service = service
         self._ordering = ordering
@@ -224,7 +226,7 @@ class Recovery:
         """Read the log to its end, and say what speaks against the state that the service was started with."""
         while not self._majority.ahead.caught_up:
             if self.starter.overtaken.is_set() or self._ordering.base.slot > self._applier.point:
-                return self._why_overtaken()
+                return self._note_overtaken()
             await asyncio.sleep(limits.BACKOFF_SECONDS_MIN)
         if self._mode == "contract" and self._majority.wrong.at:
             return "it has brought a state along that differs from the majority's"
@@ -274,7 +276,7 @@ class Recovery:
             if differing.done():
                 why = self._count_difference(differing.result())
             elif overtaken.done():
-                why = self._why_overtaken()
+                why = self._note_overtaken()
             elif failing.done():
                 why = failing.result()
             elif hanging.done():
@@ -292,9 +294,12 @@ class Recovery:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _why_overtaken(self) -> str:
-        """A new member starts from nothing, and only then hears that it needs a snapshot."""
-        return OTHER_START if self.starter.began_with else FIRST_SNAPSHOT
+    def _note_overtaken(self) -> str:
+        """Return why it starts anew. A new member starts from nothing, and only then hears that it needs a snapshot."""
+        if self.starter.began_with:
+            return OTHER_START
+        self.catch_ups += 1
+        return FIRST_SNAPSHOT
 
     def _count_difference(self, trouble: Trouble) -> str:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
