@@ -200,6 +200,12 @@ def test_a_copy_that_agrees_only_since_its_restore_is_named() -> None:
     assert view.doubts([READY | {"outvoted": "command 1"}]) == [f"r1 was outvoted at command 1 - {view.OUTVOTED_HINT}"]
 
 
+def test_a_request_that_failed_only_after_a_restore_is_named() -> None:
+    assert view.doubts([READY | {"wrong_after_restore": "command 1"}]) == [
+        view.WRONG_AFTER_RESTORE % ("r1", "command 1")
+    ]
+
+
 def test_why_a_service_does_not_come_up_is_said() -> None:
     assert view.troubles([READY, READY | {"why_not_up": "it ended"}]) == [
         "r1's service does not come up: it ended (`outlive logs r1`)"

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from tests.storage.made import CLUSTER, made
 
-from outlive.replica.charges import NEEDS_LOG_SECONDS_MAX, Charge, Charges, Evidence
+from outlive.replica.charges import DISPUTE_SECONDS_MAX, Charge, Charges, Evidence
 from outlive.storage.snapshot_file import Snapshot
 from outlive.storage.snapshots import SnapshotStore
 
@@ -92,13 +92,13 @@ def test_the_same_error_from_the_start_that_got_ready_speaks_for_the_snapshot(
 
 
 @pytest.mark.parametrize(
-    ("command", "status", "is_needed"), [(24, 404, True), (24, 500, True), (24, 503, False), (21, 404, False)]
+    ("command", "status", "is_needed"), [(24, 404, True), (24, 500, True), (24, 503, False), (21, 404, True)]
 )
-def test_the_log_is_needed_unless_the_service_may_be_loading(command: int, status: int, is_needed: bool) -> None:
+def test_the_log_is_needed_unless_the_service_is_only_busy(command: int, status: int, is_needed: bool) -> None:
     charges = after_errors(1, Evidence(command, "POST /likes", status))
-    assert charges.needs_log() == is_needed
+    assert charges.disputed() == (command if is_needed else 0)
     charges.note_right(20, command)
-    assert not charges.needs_log()
+    assert not charges.disputed()
 
 
 def test_the_log_is_let_go_once_its_earliest_start_fails_alike(snapshot: Snapshot) -> None:
@@ -107,17 +107,17 @@ def test_the_log_is_let_go_once_its_earliest_start_fails_alike(snapshot: Snapsho
     assert charges.charge_errors(snapshot)
     charges.note_error(0, NOT_FOUND, is_first=False, is_earliest=True)
     charges.note_error(10, NOT_FOUND, is_first=False, is_earliest=False)
-    assert not charges.needs_log()
+    assert not charges.disputed()
 
 
 def test_a_copy_that_never_gets_ready_does_not_keep_the_log_for_ever(snapshot: Snapshot) -> None:
     now = 0.0
     charges = Charges(lambda: now)
     charges.charge(snapshot, NOT_FOUND)
-    assert charges.needs_log()
-    now = NEEDS_LOG_SECONDS_MAX
+    assert charges.disputed()
+    now = DISPUTE_SECONDS_MAX
     charges.note_error(10, NOT_FOUND, is_first=False, is_earliest=False)
-    assert not charges.needs_log()
+    assert not charges.disputed()
 
 
 def test_an_end_of_the_service_is_not_cured_by_the_answer_before_it(snapshot: Snapshot) -> None:

@@ -287,6 +287,28 @@ async def test_the_log_is_kept_on_the_way_back_which_leads_straight_to_its_begin
     assert (starts[1:], taken, copy.transfer.keeps_log()) == ([(20, True)] * 4 + [(0, True)], [], False)
 
 
+@pytest.mark.parametrize(("command", "status"), [(21, 404), (24, 404), (24, 200)])
+@pytest.mark.usefixtures("no_pauses")
+async def test_a_later_snapshot_does_not_skip_a_disputed_command(copy: Copy, command: int, status: int) -> None:
+    """A peer's may have come during a slow restore. The copy would heal by it, and lack the state for good."""
+    found: list[str] = []
+    copy.store.require_proofs()
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"%d" % command and copy.restorer.restored_index == 20:
+            if copy.store.newest_index < LAST:
+                made(copy.store, LAST, b"\n".join([b"%d" % LAST, *bodies(1, LAST)]))
+            writer.write(http(b"another", status))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer, copy.restorer.on_state_missing = answer, found.append
+    await copy.process.kill()
+    await until(lambda: copy.store.newest_index == LAST and copy.recovery.ready)
+    assert copy.restorer.restored_index < 20
+    assert (found, copy.recovery.suspicion) == (([], "command 21 (POST /)") if command == 21 else (["POST /"], ""))
+
+
 @pytest.mark.usefixtures("no_pauses")
 async def test_a_repeat_after_the_snapshot_does_not_hide_that_the_service_may_be_loading(tmp_path: Path) -> None:
     found: list[str] = []

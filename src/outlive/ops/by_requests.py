@@ -140,6 +140,7 @@ class ByRequests:
             "why_not_recorded": copy.majority.why_not_recorded,
             "first_left_out": copy.majority.first_left_out,
             "outvoted": copy.recovery.recheck.warning if copy.recovery.recheck else "",
+            "wrong_after_restore": copy.recovery.suspicion,
             "answers_all_reads": copy.one_copy.answers_all,
             "why_rebuilt": copy.recovery.why_rebuilt,
             "single_use": copy.lane.single_use,

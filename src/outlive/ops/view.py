@@ -84,6 +84,10 @@ OUTVOTED_HINT = (
     "it has been restored since; if the others had been restored too, the export may leave state out, so look at"
     " what that request did"
 )
+WRONG_AFTER_RESTORE = (
+    "%s kept failing at %s after a restore, and has had another start since"
+    " - unless a passing fault explains that, the export leaves state out"
+)
 AFTER_KEEP_LOG = (
     "if the refusals began with this run's --keep-log, the new code answers old requests differently, though the"
     " copies may be equal: a drop accepts that, even if reads still show the old values; to undo it, run the old code"
@@ -321,6 +325,7 @@ def doubts(rows: Sequence[Row]) -> list[str]:
     lines += [
         f"{row['name']} was outvoted at {row['outvoted']} - {OUTVOTED_HINT}" for row in rows if row.get("outvoted")
     ]
+    lines += [WRONG_AFTER_RESTORE % (row["name"], at) for row in rows if (at := row.get("wrong_after_restore"))]
     for name in sorted({name for row in rows for name in _drill(row).get("not_compared", ())}):
         lines.append(f"a drill got no snapshot of {name} in time, so it may part unseen - see its disk and its log")
     for row in rows:

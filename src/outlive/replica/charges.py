@@ -22,8 +22,8 @@ In the example, with a service that starts in a second:
     20, 4 x   404          the same, with longer pauses; then snapshot 20 is given up, and `charge_errors`
     0         201          the copy is ready, and the `verdict` is sure
 
-The start from 0 is a *leap* (see `restore`). After an error that does not look like loading, or after `go_back`, the
-copy `needs_log`: a peer's snapshot would skip the command and hide a loss.
+The start from 0 is a *leap* (see `restore`). Until the verdict the command is `disputed`, unless its error only says
+"try again later". No log is cut then, and no start skips the command: that would hide a loss.
 
 A sure verdict keeps the log for as long as this version runs. Any other keeps it until a later drill passes.
 Without drills a verdict is only told, and the log is cut as ever.
@@ -42,7 +42,7 @@ from outlive.types import Index
 
 KEPT_MAX = 64
 """Of errors, and of charges: a copy may never get ready."""
-NEEDS_LOG_SECONDS_MAX = 1800.0
+DISPUTE_SECONDS_MAX = 1800.0
 """Enough for five starts with the longest pauses, and a long replay."""
 _BUSY = 503, *TRY_LATER
 
@@ -73,6 +73,7 @@ class _Error(NamedTuple):
     start: Index
     answer: Evidence
     may_be_loading: bool
+    is_disputed: bool
 
 
 class Charges:
@@ -82,29 +83,30 @@ class Charges:
         self._clock = clock
         self._errors: deque[_Error] = deque(maxlen=KEPT_MAX)
         self._charges: list[Charge] = []
-        self._needs_log_until: float | None = None
+        self._disputed_until: float | None = None
         """None until something speaks against a snapshot."""
 
-    def needs_log(self) -> bool:
-        """Say whether an earlier start may yet show that a snapshot lacks state."""
-        is_open = bool(self._charges) or not all(error.may_be_loading for error in self._errors)
-        return is_open and self._needs_log_until is not None and self._clock() < self._needs_log_until
+    def disputed(self) -> Index:
+        """Return the first command at which an earlier start may yet show that a snapshot lacks state; 0 for none."""
+        if self._disputed_until is None or self._clock() >= self._disputed_until:
+            return 0
+        errors = (error.answer for error in self._errors if error.is_disputed)
+        return min((answer.command for answer in (*errors, *(one.answer for one in self._charges))), default=0)
 
     def note_error(self, start: Index, answer: Evidence, *, is_first: bool, is_earliest: bool) -> None:
         """Learn of an error. `is_first`: it is the service's first write. `is_earliest`: no start is earlier."""
-        error = _Error(start, answer, may_be_loading=is_first or answer.status in _BUSY)
+        is_busy = answer.status in _BUSY
+        error = _Error(start, answer, may_be_loading=is_first or is_busy, is_disputed=not (is_earliest or is_busy))
         self._errors.append(error)
-        if error.may_be_loading:
-            return
-        if is_earliest and sum(one.answer == answer for one in self._errors) > 1:
-            self._needs_log_until = self._clock()  # the log is no help, and a peer's snapshot may be
-        elif not is_earliest:
-            self._ask_for_log()
+        if error.is_disputed:
+            self._open_dispute()
+        elif is_earliest and not error.may_be_loading and sum(one.answer == answer for one in self._errors) > 1:
+            self._disputed_until = self._clock()  # the log is no help, and a peer's snapshot may be
 
     def charge(self, snapshot: Snapshot, answer: Evidence) -> None:
         """Hold an answer against a snapshot, since neither rebuilds nor time have cured it."""
         self._add(Charge(snapshot, answer, is_sure=answer.status not in _BUSY))
-        self._ask_for_log()
+        self._open_dispute()
 
     def charge_errors(self, snapshot: Snapshot) -> bool:
         """Hold against a snapshot the errors that came from it more than once; say whether one is unlike loading.
@@ -151,12 +153,12 @@ class Charges:
         ]
         self._errors.clear()
         self._charges.clear()
-        self._needs_log_until = None
+        self._disputed_until = None
         return max(left, key=lambda one: one.is_sure, default=None)
 
-    def _ask_for_log(self) -> None:
-        if self._needs_log_until is None:
-            self._needs_log_until = self._clock() + NEEDS_LOG_SECONDS_MAX
+    def _open_dispute(self) -> None:
+        if self._disputed_until is None:
+            self._disputed_until = self._clock() + DISPUTE_SECONDS_MAX
 
     def _add(self, charge: Charge) -> None:
         if charge not in self._charges and len(self._charges) < KEPT_MAX:

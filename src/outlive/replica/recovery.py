@@ -96,6 +96,7 @@ class Recovery:
         self._inquest = Inquest(applier, pool)
         if restorer is not None:
             self._rebuilds.go_back = self._inquest.go_back = restorer.go_back
+            restorer.answers_gap_end = self._majority.agreement.gap_end
             self._rebuilds.was_restored = restorer.has_restored_own
             self._majority.rulings.on_undone_before_log = functools.partial(self._need_snapshot_after, restorer)
         self.recheck = Recheck(restorer, self._majority) if restorer is not None and mode != "contract" else None
@@ -126,6 +127,11 @@ class Recovery:
         return self._state == "replaying" and told and not resting and majority.suspects.is_in_question(applied + 1)
 
     @property
+    def suspicion(self) -> str:
+        """See `Restorer.suspicion`."""
+        return self._restorer.suspicion if self._restorer else ""
+
+    @property
     def lag(self) -> int:
         """Commands ordered and not applied here, and slots known to be chosen elsewhere and not known here."""
         order = self._ordering.status()
@@ -146,7 +152,7 @@ class Recovery:
         """Say whether wrong answers may yet be held against a snapshot."""
         if self._state == "replaying":
             self._note_progress()  # or a copy that is far behind would take no shortcut after one accident
-        return self._restorer is not None and self._restorer.charges.needs_log()
+        return self._restorer is not None and bool(self._restorer.charges.disputed())
 
     def _note_progress(self) -> None:
         if self._restorer is not None:

@@ -5,6 +5,7 @@ its turn, and at last the log from its beginning, if that is still there. Where 
 is a gap that only a peer's snapshot can close, and that is waited for. A snapshot of a place beyond the known order is
 made the beginning of the log before it is used; it was durable before that. That is the last resort, for the log before
 it is gone then, though no drill may have tried the snapshot.
+While a command is disputed (see `charges`), snapshots that would skip it come last.
 
 There are five ways to an earlier start. Each has the store doubt the snapshot, so that `newest` passes it over:
 
@@ -116,12 +117,16 @@ class Restorer:
         """Whether the log ends before the newest snapshot, and peers will tell the rest."""
         self.awaits_answers: Callable[[Index, int], bool] = lambda index, voters: False
         """See `Agreement.awaits_answers`."""
+        self.answers_gap_end: Callable[[], Index] = lambda: 0
+        """See `Agreement.gap_end`."""
         self.on_state_missing: Callable[[str], None] = lambda request: None
         """Told of a request that gets its agreed answer only from before a snapshot of this version."""
         self.version = ""
         """Of the service."""
         self.unconfirmed = ""
         """What the service may lack of the last snapshot, with which it serves for want of an earlier start."""
+        self.suspicion = ""
+        """The last request with a verdict that is not sure. A drill without such a write soon clears the `failure`."""
         self.has_migrated = False
         """Another version took the last snapshot that was restored. It outlasts a rebuild, as `unconfirmed` does."""
         self.why_waiting = ""
@@ -190,10 +195,16 @@ class Restorer:
         early, self._early = self._early, None
         await self._wait_for_log()
         point = self._ordering.status().point  # a snapshot beyond it closes a gap in the log, and can't wait
-        if early is not None and all(one.slot <= point for one in self._store.held):
+        has_no_gap = all(one.slot <= point for one in self._store.held)
+        if early is not None and has_no_gap:
             snapshot = await asyncio.to_thread(self._store.newest_sound, early)
             if _slot_of(snapshot) == early >= self._first_slot:
                 self.is_early = True
+                return snapshot
+        if (disputed := self.charges.disputed()) and has_no_gap and not self.answers_gap_end():
+            last = max((one.slot for one in self._store.held if one.index < disputed), default=0)
+            snapshot = await asyncio.to_thread(self._store.newest_sound, last)
+            if _slot_of(snapshot) >= self._first_slot:
                 return snapshot
         while True:
             await self._wait_for_log()
@@ -386,6 +397,8 @@ class Restorer:
         self._pass_over(charge.snapshot)
         if charge.is_sure:
             self.on_state_missing(charge.answer.request)
+        else:
+            self.suspicion = f"command {charge.answer.command} ({charge.answer.request})"
 
     def reset_counts(self) -> None:
         """Don't count the starts so far against a snapshot: the copy got ready, or something else was to blame."""
