@@ -136,11 +136,11 @@ class Agreement:
         self.voters = Voters(me, ahead, ledger, self._peers)
         self._told: Index = 0
         """The last digest that all peers were told."""
-        self._disputed: Index = 0
+        self._split: Index = 0
         """The last command to which copies told different answers, before any had a majority."""
         self._flushing: asyncio.Handle | None = None
         self._closed = False
-        self._asked_at = self._synced_at = self._disputed_at = self._loop.time()
+        self._asked_at = self._synced_at = self._split_at = self._loop.time()
         self._beat()
 
     # --- this copy ---------------------------------------------------------------------------------------------------
@@ -517,9 +517,9 @@ class Agreement:
 
     def _time_dispute(self, index: Index) -> float:
         """Start the clock for a command with several answers, unless it runs already. Return its seconds."""
-        if self._disputed != index:
-            self._disputed, self._disputed_at = index, self._loop.time()
-        return self._loop.time() - self._disputed_at
+        if self._split != index:
+            self._split, self._split_at = index, self._loop.time()
+        return self._loop.time() - self._split_at
 
     def _adopt(self, digests: bytes) -> None:
         """Take the digests that follow as agreed, and hold all copies to them."""

@@ -22,8 +22,9 @@ In the example, with a service that starts in a second:
     20, 4 x   404          the same, with longer pauses; then snapshot 20 is given up, and `charge_errors`
     0         201          the copy is ready, and the `verdict` is sure
 
-The start from 0 is a *leap* (see `restore`). Until the verdict the command is `disputed`, unless its error only says
-"try again later". No log is cut then, and no start skips the command: that would hide a loss.
+The start from 0 is a *leap* (see `restore`). A command is `disputed` after `go_back`, and after an error that does not
+just say "try again later". No log is cut then, and no start skips it: that would hide a loss. The dispute ends with the
+verdict, when the earliest start fails too, after DISPUTE_SECONDS_MAX, or with the sidecar.
 
 A sure verdict keeps the log for as long as this version runs. Any other keeps it until a later drill passes.
 Without drills a verdict is only told, and the log is cut as ever.
@@ -101,7 +102,11 @@ class Charges:
         if error.is_disputed:
             self._open_dispute()
         elif is_earliest and not error.may_be_loading and sum(one.answer == answer for one in self._errors) > 1:
-            self._disputed_until = self._clock()  # the log is no help, and a peer's snapshot may be
+            self.end_dispute()
+
+    def end_dispute(self) -> None:
+        """The log is no help, and a peer's snapshot may be. The charges stay."""
+        self._disputed_until = self._clock()
 
     def charge(self, snapshot: Snapshot, answer: Evidence) -> None:
         """Hold an answer against a snapshot, since neither rebuilds nor time have cured it."""

@@ -309,11 +309,13 @@ class Recovery:
 
     def _count_difference(self, trouble: Trouble) -> str:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
-        if self._restorer is not None and trouble.transient and trouble.blame == "copy":
+        if self._restorer is not None and trouble.blame == "copy":
             is_first = trouble.at == self._majority.loading.first_sent
-            self._restorer.note_error(Evidence.of(trouble), is_first=is_first)
-        if self._restorer is not None and self._restorer.is_leap and trouble.blame == "copy":
-            return f"{trouble.command}: {trouble.why}; {LATER_START}"  # or an old answer could stop all writes
+            if trouble.transient:
+                self._restorer.note_error(Evidence.of(trouble), is_first=is_first)
+            may_be_loading = trouble.transient and (is_first or trouble.status == 503)
+            if self._restorer.try_later_start(trouble.at, may_be_loading=may_be_loading):
+                return f"{trouble.command}: {trouble.why}; {LATER_START}"  # or an old answer could stop all writes
         if self.recheck is not None and (next_start := self.recheck.take(trouble)):
             return f"{trouble.command}: {trouble.why}; {next_start}"
         if trouble.blame == "request":

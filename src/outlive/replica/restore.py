@@ -5,7 +5,6 @@ its turn, and at last the log from its beginning, if that is still there. Where 
 is a gap that only a peer's snapshot can close, and that is waited for. A snapshot of a place beyond the known order is
 made the beginning of the log before it is used; it was durable before that. That is the last resort, for the log before
 it is gone then, though no drill may have tried the snapshot.
-While a command is disputed (see `charges`), snapshots that would skip it come last.
 
 There are five ways to an earlier start. Each has the store doubt the snapshot, so that `newest` passes it over:
 
@@ -22,7 +21,13 @@ Only a 503 always waits for `go_back`, since it has the count of starts begin an
 
 The snapshot before may well lack the same, and five more pauses for each would take minutes. So if the error in the
 second row is unlike loading, the copy *leaps*: it tries the earliest start, by `start_early`. If that goes wrong,
-`Recovery` counts no difference, and the skipped snapshots have their turn. An open `recheck` chooses its own start.
+`Recovery` counts no difference, and the skipped snapshots have their turn.
+
+    the first row that holds, and has a sound start   the next start
+    a snapshot closes a gap in the log                the newest snapshot
+    a `recheck` or a leap has called `start_early`    that one; the recheck has the last word
+    a command is disputed (see `charges`)             the newest before that command, unless answers are missing here
+    anything else                                     the newest snapshot
 
 `start_early` doubts none, and holds for one start only. In a `recheck` it is the counterpart of `go_back`:
 
@@ -175,11 +180,6 @@ class Restorer:
     def restored_index(self) -> Index:
         """Of the snapshot that the service was given; 0 for none."""
         return 0 if self._restored is None else self._restored.index
-
-    @property
-    def is_leap(self) -> bool:
-        """Whether this start has skipped snapshots that nothing speaks against yet. They are tried if it fails."""
-        return self.is_early and self._leaps
 
     def has_restored_own(self) -> bool:
         """Say whether the service was given a snapshot that its own version took."""
@@ -381,8 +381,20 @@ class Restorer:
 
     def note_error(self, answer: Evidence, *, is_first: bool) -> None:
         """Learn of an error in place of the agreed answer; see `Charges.note_error`."""
-        is_earliest = _slot_of(self._restored) <= self._first_slot
-        self.charges.note_error(self.restored_index, answer, is_first=is_first, is_earliest=is_earliest)
+        self.charges.note_error(self.restored_index, answer, is_first=is_first, is_earliest=self._is_earliest)
+
+    def try_later_start(self, command: Index, *, may_be_loading: bool) -> bool:
+        """Learn of a wrong answer. If this start has skipped a snapshot that may be sound, that is next: say so."""
+        if self.is_early:
+            return self._leaps
+        if self._is_earliest and not may_be_loading and command < self.charges.disputed() <= self.newest_index:
+            self.charges.end_dispute()
+            return True
+        return False
+
+    @property
+    def _is_earliest(self) -> bool:
+        return _slot_of(self._restored) <= self._first_slot
 
     def note_ready(self, is_void: Callable[[Index], bool]) -> None:
         """Learn that the copy has given the agreed answers. If that took an earlier start, the snapshot is to blame."""
