@@ -1,10 +1,14 @@
-"""Which wrong answers count against a snapshot. `test_recheck.py` has the same with whole copies."""
+"""Which wrong answers count against a snapshot. `test_recheck.py` has more with whole copies."""
 
+import asyncio
 from pathlib import Path
 
 import pytest
+from tests.replica.copies import Copy, Mesh, bodies
+from tests.replica.parts import Request, until
 from tests.storage.made import CLUSTER, made
 
+from outlive import limits
 from outlive.replica.charges import DISPUTE_SECONDS_MAX, Charge, Charges, Evidence
 from outlive.storage.snapshot_file import Snapshot
 from outlive.storage.snapshots import SnapshotStore
@@ -125,3 +129,35 @@ def test_an_end_of_the_service_is_not_cured_by_the_answer_before_it(snapshot: Sn
     charges.charge(snapshot, end)
     charges.note_right(20, end.command)
     assert charges.verdict(10, none_is_void) == Charge(snapshot, end, is_sure=True)
+
+
+@pytest.mark.parametrize("fault", ["end", "hang"])
+async def test_no_later_snapshot_skips_a_command_at_which_a_restored_service_fails(
+    tmp_path: Path, fault: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    copy = Copy(1, tmp_path, Mesh(), depth=1, replicas=1)
+    starts: list[int] = []
+    kills: list[asyncio.Task[None]] = []
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body != b"12" or not copy.process.restarts:
+            await copy.keeper.serve(request, writer)
+            return
+        starts.append(copy.restorer.restored_index)
+        if copy.store.newest_index < 13:
+            made(copy.store, 13, b"\n".join([b"13", *bodies(1, 13)]))
+        if fault == "end":
+            kills.append(asyncio.create_task(copy.process.kill()))
+
+    copy.keeper.answer = answer
+    copy.run()
+    try:
+        copy.deliver(*range(1, 14))
+        await copy.has_snapshot(10)
+        await copy.ready(13)
+        monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 0.1)
+        await copy.process.kill()
+        await until(lambda: len(starts) > 1 or copy.restorer.restored_index == 13)
+        assert (starts[:2], copy.transfer.keeps_log()) == ([10, 10], True)
+    finally:
+        await copy.close()

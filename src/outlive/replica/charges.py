@@ -23,8 +23,9 @@ In the example, with a service that starts in a second:
     0         201          the copy is ready, and the `verdict` is sure
 
 The start from 0 is a *leap* (see `restore`). A command is `disputed` after `go_back`, and after an error that does not
-just say "try again later". No log is cut then, and no start skips it: that would hide a loss. The dispute ends with the
-verdict, when the earliest start fails too, after DISPUTE_SECONDS_MAX, or with the sidecar.
+just say "try again later"; an end or a hang counts as an error. No log is cut then, and no start skips the command:
+that would hide a loss. The dispute ends with the verdict, when the earliest start fails too, after DISPUTE_SECONDS_MAX,
+or with the sidecar.
 
 A sure verdict keeps the log for as long as this version runs. Any other keeps it until a later drill passes.
 Without drills a verdict is only told, and the log is cut as ever.
@@ -54,7 +55,7 @@ class Evidence(NamedTuple):
     command: Index
     request: str
     status: int
-    """0 if the service ends after the command."""
+    """0 if the service ends or hangs at the command, or ends after it."""
 
     @classmethod
     def of(cls, trouble: Trouble) -> Self:
@@ -130,14 +131,16 @@ class Charges:
         passed = Counter(one.answer for one in self._errors if one.start <= start < one.answer.command <= until)
 
         def is_cured(since: Index, answer: Evidence) -> bool:
-            may_end_yet = not answer.status and until != FOR_EVER
-            return (since <= start < answer.command <= until and not may_end_yet) or passed[answer] > 1
+            return since <= start < answer.command <= until or passed[answer] > 1
+
+        def may_end_yet(charge: Charge) -> bool:
+            return not charge.answer.status and until != FOR_EVER and passed[charge.answer] < 2
 
         self._errors = deque((one for one in self._errors if not is_cured(one.start, one.answer)), KEPT_MAX)
         self._charges = [
             one._replace(is_sure=one.is_sure and not passed[one.answer])
             for one in self._charges
-            if not is_cured(one.snapshot.index, one.answer)
+            if may_end_yet(one) or not is_cured(one.snapshot.index, one.answer)
         ]
 
     def withdraw_all(self) -> None:

@@ -37,6 +37,7 @@ from outlive.replica.apply import Applier
 from outlive.replica.charges import Evidence
 from outlive.replica.failures import Failures
 from outlive.replica.inquest import SEARCHING, Inquest
+from outlive.replica.letters import request_line
 from outlive.replica.majority import Trouble
 from outlive.replica.rebuilds import Rebuilds
 from outlive.replica.recheck import Recheck
@@ -157,6 +158,14 @@ class Recovery:
     def _note_progress(self) -> None:
         if self._restorer is not None:
             self._restorer.charges.note_right(self._restorer.restored_index, self._majority.agreement.confirmed)
+
+    def _note_no_answer(self) -> None:
+        """A service may end or hang in its replay because it misses what its snapshot has left out."""
+        applier, index = self._applier, self._applier.applied + 1
+        command = applier.current_command or applier.waiting(index)
+        if self._restorer and command and self._state == "replaying" and index <= self._majority.agreement.agreed:
+            is_first = self._majority.loading.first_sent in (0, index)
+            self._restorer.note_error(Evidence(index, request_line(command.head), 0), is_first=is_first)
 
     def _is_void(self, index: Index) -> bool:
         """Say whether the service did not have to give the agreed answer to a command."""
@@ -279,6 +288,8 @@ class Recovery:
             for task in done:
                 task.result()
             self._note_progress()
+            if not (differing.done() or overtaken.done() or serving.done()):
+                self._note_no_answer()
             if differing.done():
                 why = self._count_difference(differing.result())
             elif overtaken.done():
