@@ -14,6 +14,7 @@ from outlive.storage.snapshot_file import Snapshot
 from outlive.storage.snapshots import SnapshotStore
 
 NOT_FOUND = Evidence(24, "POST /likes", 404)
+KILLED = Evidence(22, "POST /items", 0)
 
 
 @pytest.fixture
@@ -129,6 +130,31 @@ def test_an_end_of_the_service_is_not_cured_by_the_answer_before_it(snapshot: Sn
     charges.charge(snapshot, end)
     charges.note_right(20, end.command)
     assert charges.verdict(10, none_is_void) == Charge(snapshot, end, is_sure=True)
+
+
+def test_a_dispute_that_is_settled_takes_no_time_from_the_next() -> None:
+    now = 0.0
+    charges = Charges(lambda: now)
+    charges.note_error(20, KILLED, is_first=False, is_earliest=False)
+    charges.note_right(20, KILLED.command)
+    now = DISPUTE_SECONDS_MAX
+    charges.note_error(20, NOT_FOUND, is_first=False, is_earliest=False)
+    assert charges.disputed() == NOT_FOUND.command
+
+
+def test_kills_do_not_make_a_refusal_look_passed(snapshot: Snapshot) -> None:
+    charges = after_errors(3)
+    for command in (23, 22):
+        charges.note_error(20, KILLED._replace(command=command), is_first=False, is_earliest=False)
+    assert charges.charge_errors(snapshot)
+
+
+def test_a_dispute_ends_if_the_service_keeps_ending_at_the_first_command_of_the_log() -> None:
+    charges = after_errors(1)
+    for _ in range(2):
+        assert charges.disputed()
+        charges.note_error(0, KILLED._replace(command=1), is_first=True, is_earliest=True)
+    assert not charges.disputed()
 
 
 @pytest.mark.parametrize("fault", ["end", "hang"])

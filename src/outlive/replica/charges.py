@@ -100,9 +100,10 @@ class Charges:
         is_busy = answer.status in _BUSY
         error = _Error(start, answer, may_be_loading=is_first or is_busy, is_disputed=not (is_earliest or is_busy))
         self._errors.append(error)
+        is_passing = error.may_be_loading and answer.status != 0  # no pause cures an end
         if error.is_disputed:
             self._open_dispute()
-        elif is_earliest and not error.may_be_loading and sum(one.answer == answer for one in self._errors) > 1:
+        elif is_earliest and not is_passing and sum(one.answer == answer for one in self._errors) > 1:
             self.end_dispute()
 
     def end_dispute(self) -> None:
@@ -121,7 +122,8 @@ class Charges:
         """
         errors = [error for error in self._errors if error.start == snapshot.index]
         repeated = [error for error in errors if errors.count(error) > 1]
-        telling = [error for error in repeated if error in errors[-2:] and not error.may_be_loading]
+        lately = [error for error in errors if error.answer.status or error in repeated][-2:]  # a kill is no answer
+        telling = [error for error in repeated if error in lately and not error.may_be_loading]
         for error in repeated:
             self._add(Charge(snapshot, error.answer, error in telling and is_lasting_refusal(error.answer.status)))
         return bool(telling)
@@ -142,6 +144,8 @@ class Charges:
             for one in self._charges
             if may_end_yet(one) or not is_cured(one.snapshot.index, one.answer)
         ]
+        if not self._charges and not any(error.is_disputed for error in self._errors):
+            self._disputed_until = None  # the next dispute gets all of its time
 
     def withdraw_all(self) -> None:
         """Going back is no use any more, so no snapshot that was given up so far is to blame. The errors stay."""

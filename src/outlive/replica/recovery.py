@@ -288,7 +288,7 @@ class Recovery:
             for task in done:
                 task.result()
             self._note_progress()
-            if not (differing.done() or overtaken.done() or serving.done()):
+            if not (ended_before or differing.done() or overtaken.done() or serving.done()):
                 self._note_no_answer()
             if differing.done():
                 why = self._count_difference(differing.result())
@@ -321,11 +321,10 @@ class Recovery:
     def _count_difference(self, trouble: Trouble) -> str:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
         if self._restorer is not None and trouble.blame == "copy":
-            is_first = trouble.at == self._majority.loading.first_sent
             if trouble.transient:
+                is_first = trouble.at == self._majority.loading.first_sent
                 self._restorer.note_error(Evidence.of(trouble), is_first=is_first)
-            may_be_loading = trouble.transient and (is_first or trouble.status == 503)
-            if self._restorer.try_later_start(trouble.at, may_be_loading=may_be_loading):
+            if self._restorer.try_later_start(trouble.at, is_error=trouble.transient):
                 return f"{trouble.command}: {trouble.why}; {LATER_START}"  # or an old answer could stop all writes
         if self.recheck is not None and (next_start := self.recheck.take(trouble)):
             return f"{trouble.command}: {trouble.why}; {next_start}"

@@ -383,11 +383,14 @@ class Restorer:
         """Learn of an error in place of the agreed answer; see `Charges.note_error`."""
         self.charges.note_error(self.restored_index, answer, is_first=is_first, is_earliest=self._is_earliest)
 
-    def try_later_start(self, command: Index, *, may_be_loading: bool) -> bool:
-        """Learn of a wrong answer. If this start has skipped a snapshot that may be sound, that is next: say so."""
+    def try_later_start(self, command: Index, *, is_error: bool) -> bool:
+        """Learn of a wrong answer. If this start has skipped a snapshot that may be sound, that is next: say so.
+
+        An error may be an accident, so it has to come twice: see `Charges.note_error`.
+        """
         if self.is_early:
             return self._leaps
-        if self._is_earliest and not may_be_loading and command < self.charges.disputed() <= self.newest_index:
+        if self._is_earliest and not is_error and command < self.charges.disputed() <= self.newest_index:
             self.charges.end_dispute()
             return True
         return False
