@@ -192,6 +192,17 @@ class CheckpointedLab(ContractLab):
         return msgspec.structs.replace(super().config(number), snapshot=SnapshotConfig("http", entries=5, drill=False))
 
 
+def follows_after_restart(lab: Lab) -> bool:
+    """Start replica 2 anew, and say whether replica 1 leads.
+
+    If 2 led, it might use the same ballot again once it is set back. Then 1 would take its own vote for the chosen one.
+    """
+    lab.kill(2)
+    lab.start(2)
+    lab.ready(1, 2)
+    return lab.leader((1, 2)) == 1
+
+
 @pytest.mark.parametrize(
     ("lost", "instead", "why"),
     [
@@ -212,8 +223,7 @@ def test_a_failed_request_hides_no_fork_of_the_log(
         lab.post(2, "/notes")
         lab.kill(3, 2)
         old = shutil.copytree(lab.home(2), tmp_path / "old")
-        lab.start(2)
-        lab.ready(1, 2)
+        eventually(lambda: follows_after_restart(lab), 60, "replica 1 leads")
         lab.post(1, *lost)
         lab.kill(1, 2)
         if instead:
