@@ -264,6 +264,7 @@ async def test_an_error_after_each_restore_is_held_against_the_snapshot(
     await copy.process.kill()
     await until(lambda: copy.restorer.failure and copy.recovery.ready)
     assert (found, copy.restorer.failure) == (blamed, (LACKS_STATE if blamed else MAY_LACK_STATE) % "POST /")
+    assert copy.restorer.restored_index == (10 if at == 21 else 0), "it leaps, unless that looks like loading"
 
 
 @pytest.mark.usefixtures("no_pauses")
@@ -369,6 +370,7 @@ async def test_a_proven_snapshot_is_blamed_though_the_copy_has_given_up_on_the_w
     await copy.process.kill()
     await until(lambda: copy.restorer.failure and copy.recovery.ready)
     assert (found, bool(copy.majority.rulings.unable)) == (["POST /"], True)
+    assert copy.restorer.restored_index == 0
 
 
 @pytest.mark.usefixtures("no_pauses")
