@@ -349,8 +349,8 @@ RECONNECT_SECONDS_MAX = 1.0
 """The pause before a peer is dialled again is drawn from below a bound that doubles from MIN to MAX."""
 
 PEER_AWAY_SECONDS = 5.0
-"""A peer that is silent for longer counts as away, and the log says so: more than it takes to start again. A disputed
-command waits as long for a peer's answer."""
+"""A peer that is silent for longer counts as away, and the log says so: more than it takes to start again. A command
+with several answers waits as long for a peer's."""
 
 PEER_ACK_SECONDS_MAX = 3.0
 """Sent bytes a peer's machine has not acknowledged for so long mean a dead connection (TCP_USER_TIMEOUT)."""

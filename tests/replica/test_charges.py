@@ -1,19 +1,24 @@
 """Which wrong answers count against a snapshot. `test_recheck.py` has more with whole copies."""
 
 import asyncio
+import itertools
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 from tests.replica.copies import Copy, Mesh, bodies
-from tests.replica.parts import Request, until
+from tests.replica.parts import Request, http, until
 from tests.storage.made import CLUSTER, made
 
 from outlive import limits
-from outlive.replica.charges import DISPUTE_SECONDS_MAX, Charge, Charges, Evidence
+from outlive.replica.charges import DISPUTE_SECONDS_MAX, SECOND_TRIES_MAX, SIDECARS_MAX, Charge, Charges, Evidence
+from outlive.replica.majority import Trouble
+from outlive.replica.rebuilds import Rebuilds
 from outlive.storage.snapshot_file import Snapshot
 from outlive.storage.snapshots import SnapshotStore
 
 NOT_FOUND = Evidence(24, "POST /likes", 404)
+FAILED = NOT_FOUND._replace(status=500)
 KILLED = Evidence(22, "POST /items", 0)
 
 
@@ -157,6 +162,41 @@ def test_a_dispute_ends_if_the_service_keeps_ending_at_the_first_command_of_the_
     assert not charges.disputed()
 
 
+def test_second_tries_that_tell_nothing_come_to_an_end(snapshot: Snapshot) -> None:
+    charges = after_errors(2, FAILED)
+    charges.charge_errors(snapshot)
+    for _ in range(SECOND_TRIES_MAX):
+        assert charges.to_try_again(10, none_is_void) == snapshot
+        charges.note_error(20, KILLED, is_first=False, is_earliest=False)
+    assert charges.to_try_again(10, none_is_void) is None
+    assert charges.verdict(10, none_is_void) == Charge(snapshot, FAILED, is_sure=False)
+
+
+def next_sidecar(directory: Path, version: str = "1") -> Charges:
+    charges = Charges(lambda: 0.0)
+    charges.keep_in(directory, version)
+    return charges
+
+
+def test_the_next_sidecar_finds_the_dispute_but_not_for_ever(tmp_path: Path) -> None:
+    next_sidecar(tmp_path).note_error(20, NOT_FOUND, is_first=False, is_earliest=False)
+    found = [next_sidecar(tmp_path).disputed() for _ in range(SIDECARS_MAX + 1)]
+    assert found == [NOT_FOUND.command] * (SIDECARS_MAX - 1) + [0, 0]
+
+
+@pytest.mark.parametrize("end", ["right answer", "verdict", "no help", "new version"])
+def test_the_next_sidecar_finds_no_dispute_that_has_ended(tmp_path: Path, end: str) -> None:
+    next_sidecar(tmp_path).note_error(20, NOT_FOUND, is_first=False, is_earliest=False)
+    charges = next_sidecar(tmp_path, "2" if end == "new version" else "1")
+    if end == "right answer":
+        charges.note_right(20, NOT_FOUND.command)
+    elif end == "verdict":
+        charges.verdict(10, none_is_void)
+    elif end == "no help":
+        assert [charges.give_up_dispute(command) for command in (24, 23)] == [False, True]
+    assert not next_sidecar(tmp_path).disputed()
+
+
 @pytest.mark.parametrize("fault", ["end", "hang"])
 async def test_no_later_snapshot_skips_a_command_at_which_a_restored_service_fails(
     tmp_path: Path, fault: str, monkeypatch: pytest.MonkeyPatch
@@ -187,3 +227,138 @@ async def test_no_later_snapshot_skips_a_command_at_which_a_restored_service_fai
         assert (starts[:2], copy.transfer.keeps_log()) == ([10, 10], True)
     finally:
         await copy.close()
+
+
+@pytest.fixture
+async def drilled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Copy]:
+    """It has snapshots at 10 and 20, takes no more, and makes no pause after an error."""
+    for name in ("SWEEP_SECONDS", "TICK_SECONDS", "CHECKPOINT_SETTLE_SECONDS", "BACKOFF_SECONDS_MIN"):
+        monkeypatch.setattr(limits, name, 0.005)
+    for name in ("SNAPSHOT_TELL_SECONDS", "BACKOFF_SECONDS_MAX"):
+        monkeypatch.setattr(limits, name, 0.02)
+    monkeypatch.setattr(Rebuilds, "_wait_longer", lambda self, now: None)
+    copy = Copy(1, tmp_path, Mesh(), depth=1)
+    copy.store.require_proofs()
+    copy.run()
+    for first in (1, 11):
+        copy.deliver(*range(first, first + 10))
+        await copy.has_snapshot(first + 9)
+    copy.deliver(*range(21, 27))
+    await copy.ready(26)
+    copy.applier.due = lambda before, after: False
+    yield copy
+    await copy.close()
+
+
+@pytest.mark.parametrize(("command", "status", "earlier"), [(24, 500, 0), (21, 404, 10)])
+@pytest.mark.parametrize("lacks_state", [True, False])
+async def test_a_second_try_tells_a_lack_of_state_from_a_fault_that_has_passed(
+    drilled: Copy, command: int, status: int, earlier: int, lacks_state: bool
+) -> None:
+    """With a verdict that is not sure, the next drill would have the log cut."""
+    starts: list[int] = []
+    found: list[str] = []
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        is_it = request.body == b"%d" % command
+        starts.extend([drilled.restorer.restored_index] * is_it)
+        if is_it and starts[-1] == 20 and (lacks_state or earlier not in starts):
+            writer.write(http(b"", status))
+        else:
+            await drilled.keeper.serve(request, writer)
+
+    drilled.keeper.answer, drilled.restorer.on_state_missing = answer, found.append
+    await drilled.process.kill()
+    await until(lambda: earlier in starts and drilled.recovery.ready)
+    assert starts == [20] * limits.RESTORES_MAX + [earlier, 20] + [earlier] * lacks_state
+    assert (found, bool(drilled.restorer.failure)) == (["POST /"] * lacks_state, lacks_state)
+    assert (drilled.recovery.suspicion, drilled.transfer.keeps_log()) == ("", False)
+
+
+async def test_a_copy_whose_second_try_went_well_starts_from_its_newest_snapshot_again(drilled: Copy) -> None:
+    failures = [500] * limits.RESTORES_MAX
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"24" and failures:
+            writer.write(http(b"", failures.pop()))
+        else:
+            await drilled.keeper.serve(request, writer)
+
+    drilled.keeper.answer = answer
+    await drilled.process.kill()
+    await until(lambda: not failures and drilled.recovery.ready)
+    lives = len(drilled.process.lives)
+    await drilled.process.kill()
+    await until(lambda: len(drilled.process.lives) > lives and drilled.recovery.ready)
+    assert drilled.restorer.restored_index == 20
+
+
+async def test_a_copy_leaves_its_dispute_to_the_next_sidecar(drilled: Copy) -> None:
+    found: list[int] = []
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"24" and not found:
+            if drilled.transfer.keeps_log():
+                found.append(next_sidecar(drilled.majority.directory, "").disputed())
+            writer.write(http(b"", 404))
+        else:
+            await drilled.keeper.serve(request, writer)
+
+    drilled.keeper.answer = answer
+    await drilled.process.kill()
+    await until(lambda: found and drilled.recovery.ready)
+    assert (found, next_sidecar(drilled.majority.directory, "").disputed()) == ([24], 0)
+
+
+@pytest.mark.parametrize("dated", [[3], [13], [3, 13]])
+@pytest.mark.parametrize("by_chance", [False, True])
+@pytest.mark.parametrize("holder", ["this copy", "a peer"])
+async def test_a_later_snapshot_has_its_turn_if_the_log_can_not_be_repeated(
+    drilled: Copy, tmp_path: Path, dated: list[int], by_chance: bool, holder: str
+) -> None:
+    """An old answer with a date in it would stop all writes, though there is a sound snapshot."""
+    peer, clock = Copy(2, tmp_path / "peer", drilled.mesh), itertools.count()
+    peer.store.require_proofs()
+    peer.run_transfer()
+    store = drilled.store if holder == "this copy" else peer.store
+    drilled.store.pin(drilled.store.held[1].hash)
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"24":
+            if drilled.transfer.keeps_log() and store.newest_index < 26:
+                store.prove(26, made(store, 26, b"\n".join([b"26", *bodies(1, 26)])).hash)
+            writer.write(http(b"", 500))
+        elif request.line.startswith("POST") and int(request.body) in dated:
+            await until(lambda: drilled.transfer.keeps_log() or drilled.store.newest_index == 26)  # as in a real pause
+            writer.write(http(b"at %d" % (next(clock) * by_chance)))
+        else:
+            await drilled.keeper.serve(request, writer)
+
+    drilled.keeper.answer = answer
+    await drilled.process.kill()
+    try:
+        await until(lambda: drilled.majority.rulings.halting or (drilled.recovery.ready and drilled.recovery.suspicion))
+        assert (drilled.restorer.restored_index, drilled.majority.rulings.halting) == (26, None)
+    finally:
+        await peer.close()
+
+
+async def test_an_error_in_the_early_start_of_a_recheck_opens_no_dispute(drilled: Copy) -> None:
+    """The copy had got further from there, so it is no fault of that snapshot. And the newest one has to be next."""
+    starts: list[int] = []
+    drilled.store.doubt(drilled.store.held[0])
+    await drilled.process.kill()
+    await until(lambda: drilled.restorer.restored_index == 10 and drilled.recovery.ready)
+    drilled.store.reconsider()
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"13":
+            starts.append(drilled.restorer.restored_index)
+            writer.write(http(b"", 401))
+        else:
+            await drilled.keeper.serve(request, writer)
+
+    drilled.keeper.answer = answer
+    drilled.majority.on_rebuild(Trouble(26, "the body", blame="copy", status=200, request=b"POST / HTTP/1.1"))
+    await until(lambda: starts and drilled.recovery.ready)
+    assert (starts, drilled.restorer.restored_index, drilled.restorer.failure) == ([10], 20, "")

@@ -222,7 +222,7 @@ async def test_a_failure_that_the_early_start_left_out_speaks_for_the_snapshot(
 async def test_going_back_blames_a_snapshot_only_if_the_earlier_start_has_made_the_difference(
     copy: Copy, monkeypatch: pytest.MonkeyPatch, status: int, is_earlier_sound: bool, blamed: list[str]
 ) -> None:
-    """A 503 may have passed meanwhile, so a drill decides. Without an earlier snapshot, the doubted one has agreed."""
+    """A 503 has passed, as its second try shows. Without an earlier snapshot, the doubted one has agreed."""
     monkeypatch.setattr(limits, "LOADING_SECONDS_MAX", 0.02)
     found: list[str] = []
     has_gone_back: list[None] = []
@@ -242,7 +242,7 @@ async def test_going_back_blames_a_snapshot_only_if_the_earlier_start_has_made_t
     copy.keeper.answer, copy.restorer.on_state_missing = answer, found.append
     await copy.process.kill()
     await until(lambda: has_gone_back and copy.recovery.ready)
-    assert (found, bool(copy.restorer.failure)) == (blamed, is_earlier_sound)
+    assert (found, bool(copy.restorer.failure)) == (blamed, bool(blamed))
 
 
 @pytest.mark.parametrize(("status", "at", "blamed"), [(404, 24, ["POST /"]), (500, 24, []), (404, 21, [])])
@@ -250,7 +250,7 @@ async def test_going_back_blames_a_snapshot_only_if_the_earlier_start_has_made_t
 async def test_an_error_after_each_restore_is_held_against_the_snapshot(
     copy: Copy, status: int, at: int, blamed: list[str]
 ) -> None:
-    """A 500 may have passed meanwhile, and so may a refusal of the first command. Then a later drill decides."""
+    """A 500 may have passed meanwhile, and so may a refusal of the first command. Without drills that stays open."""
     found: list[str] = []
     copy.applier.due = lambda before, after: False
 
@@ -306,26 +306,7 @@ async def test_a_later_snapshot_does_not_skip_a_disputed_command(copy: Copy, com
     copy.keeper.answer, copy.restorer.on_state_missing = answer, found.append
     await copy.process.kill()
     await until(lambda: copy.store.newest_index == LAST and copy.recovery.ready)
-    assert copy.restorer.restored_index < 20
-    assert (found, copy.recovery.suspicion) == (([], "command 21 (POST /)") if command == 21 else (["POST /"], ""))
-
-
-@pytest.mark.usefixtures("no_pauses")
-async def test_a_later_snapshot_has_its_turn_if_the_log_can_not_be_repeated(copy: Copy) -> None:
-    """An old answer with a date in it would stop all writes, though a sound snapshot is here."""
-
-    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
-        if request.body == b"24" and copy.store.newest_index < LAST:
-            made(copy.store, LAST, b"\n".join([b"%d" % LAST, *bodies(1, LAST)]))
-        if request.body in (b"3", b"24"):
-            writer.write(http(b"another", 200 if request.body == b"3" else 500))
-        else:
-            await copy.keeper.serve(request, writer)
-
-    copy.keeper.answer = answer
-    await copy.process.kill()
-    await until(lambda: copy.majority.rulings.halting or (copy.recovery.ready and copy.recovery.suspicion))
-    assert (copy.restorer.restored_index, copy.majority.rulings.halting) == (LAST, None)
+    assert (copy.restorer.restored_index < 20, found, copy.recovery.suspicion) == (True, ["POST /"], "")
 
 
 @pytest.mark.usefixtures("no_pauses")

@@ -482,7 +482,7 @@ class Agreement:
             self._report_if_split(first, told, missing=electorate.majority - alike)
         if digests and voters_changed and self.voters.may_contradict(first, digests, self.reported(first)):
             # As a rule, a voter's answer is just on its way.
-            if self._time_dispute(first) >= limits.PEER_AWAY_SECONDS:
+            if self._time_split(first) >= limits.PEER_AWAY_SECONDS:
                 self.on_split(first)
             return b""
         if digests and not self._ledger.awaits_disk:
@@ -510,12 +510,12 @@ class Agreement:
 
     def _report_if_split(self, index: Index, told: dict[ReplicaId, bytes], *, missing: int) -> None:
         """Call `on_split` if the `missing` answers can come only from one who is away, or whose service is."""
-        waits = self._time_dispute(index) < limits.PEER_AWAY_SECONDS
+        waits = self._time_split(index) < limits.PEER_AWAY_SECONDS
         silent = [voter for voter, digests in told.items() if waits and not digests and self._peers.is_here(voter)]
         if sum(self.reported(index).get(voter) != NEVER for voter in silent) < missing:
             self.on_split(index)
 
-    def _time_dispute(self, index: Index) -> float:
+    def _time_split(self, index: Index) -> float:
         """Start the clock for a command with several answers, unless it runs already. Return its seconds."""
         if self._split != index:
             self._split, self._split_at = index, self._loop.time()

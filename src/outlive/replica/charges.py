@@ -1,7 +1,7 @@
 """When a copy's wrong answers are held against the snapshot that it had started from.
 
 Say that the export forgets a user. From snapshot 20, command 24 gets 404 each time; from the log it succeeds.
-A service that loads, or a lock that is released, can look the same. So there are three steps:
+A service that loads, or a lock that is released, can look the same. So there are four steps:
 
 1. A snapshot is *charged* when it is given up:
 
@@ -13,7 +13,9 @@ A service that loads, or a lock that is released, can look the same. So there ar
 2. A charge is withdrawn if its command gets the right answer from that snapshot or a later one.
    An earlier start may give the same error before it gives the right answer. Then the error seems to pass by itself:
    after one such error the charge is not sure any more, and after two it is withdrawn.
-3. Once the copy is ready, the surest charge that is left is the `verdict`, and everything is forgotten.
+3. If an earlier start has caught up and no charge is sure, the snapshot gets a *second try* (`to_try_again`).
+   The same error makes the charge sure, and the right answer withdraws it. After an accident there is one more try.
+4. Once the copy is ready, the surest charge that is left is the `verdict`, and everything is forgotten.
 
 In the example, with a service that starts in a second:
 
@@ -24,28 +26,34 @@ In the example, with a service that starts in a second:
 
 The start from 0 is a *leap* (see `restore`). A command is `disputed` after `go_back`, and after an error that does not
 just say "try again later"; an end or a hang counts as an error. No log is cut then, and no start skips the command:
-that would hide a loss. The dispute ends with the verdict, when the earliest start fails too, after DISPUTE_SECONDS_MAX,
-or with the sidecar.
+that would hide a loss. The dispute ends with the verdict, when the earliest start fails too, when no start gets as far
+as the command, or after DISPUTE_SECONDS_MAX. The next sidecar finds it in a file, and gathers the errors anew.
 
 A sure verdict keeps the log for as long as this version runs. Any other keeps it until a later drill passes.
-Without drills a verdict is only told, and the log is cut as ever.
+Without drills there is no second try, a verdict is only told, and the log is cut as ever.
 A start is named by the index of its snapshot; 0 is the beginning of the log, or a `contract` service's own files.
 """
 
 from collections import Counter, deque
 from collections.abc import Callable
+from pathlib import Path
 from typing import NamedTuple, Self
 
 from outlive.replica.answers import TRY_LATER, is_lasting_refusal
 from outlive.replica.majority import Trouble
+from outlive.replica.memos import read_memo, remove_memo, write_memo
 from outlive.replica.notes import FOR_EVER
 from outlive.storage.snapshot_file import Snapshot
 from outlive.types import Index
 
+FILE_NAME = "dispute"
 KEPT_MAX = 64
 """Of errors, and of charges: a copy may never get ready."""
 DISPUTE_SECONDS_MAX = 1800.0
 """Enough for five starts with the longest pauses, and a long replay."""
+SIDECARS_MAX = 12
+"""That take up one dispute. Each has all of the time, and one that keeps ending must not keep all logs for ever."""
+SECOND_TRIES_MAX = 2
 _BUSY = 503, *TRY_LATER
 
 
@@ -78,6 +86,15 @@ class _Error(NamedTuple):
     is_disputed: bool
 
 
+class _Dispute(NamedTuple):
+    """What the next sidecar learns."""
+
+    start: Index
+    answer: Evidence
+    version: str
+    sidecars: int
+
+
 class Charges:
     """What speaks against snapshots since the copy was last ready."""
 
@@ -87,33 +104,49 @@ class Charges:
         self._charges: list[Charge] = []
         self._disputed_until: float | None = None
         """None until something speaks against a snapshot."""
+        self._tried_again: list[Charge] = []
+        self._file: Path | None = None
+        self._version = ""
+        self._saved: _Dispute | None = None
+
+    def keep_in(self, directory: Path, version: str) -> None:
+        """Take up the last sidecar's dispute, if that had this `version` of the service. Leave ours to the next."""
+        self._file, self._version = directory / FILE_NAME, version
+        self._saved = found = read_memo(self._file, _Dispute)
+        if found is not None and found.version == version and found.sidecars < SIDECARS_MAX:
+            self._errors.append(_Error(found.start, found.answer, may_be_loading=True, is_disputed=True))
+            self._open_dispute()
+        self._save(is_new_sidecar=True)
 
     def disputed(self) -> Index:
         """Return the first command at which an earlier start may yet show that a snapshot lacks state; 0 for none."""
-        if self._disputed_until is None or self._clock() >= self._disputed_until:
-            return 0
-        errors = (error.answer for error in self._errors if error.is_disputed)
-        return min((answer.command for answer in (*errors, *(one.answer for one in self._charges))), default=0)
+        return min((answer.command for answer, _ in self._in_dispute()), default=0)
 
     def note_error(self, start: Index, answer: Evidence, *, is_first: bool, is_earliest: bool) -> None:
         """Learn of an error. `is_first`: it is the service's first write. `is_earliest`: no start is earlier."""
         is_busy = answer.status in _BUSY
         error = _Error(start, answer, may_be_loading=is_first or is_busy, is_disputed=not (is_earliest or is_busy))
         self._errors.append(error)
+        if self._tried_again and (start, answer) == ((tried := self._tried_again[-1]).snapshot.index, tried.answer):
+            self._charges = [one._replace(is_sure=True) if one == tried else one for one in self._charges]
         is_passing = error.may_be_loading and answer.status != 0  # no pause cures an end
         if error.is_disputed:
             self._open_dispute()
         elif is_earliest and not is_passing and sum(one.answer == answer for one in self._errors) > 1:
-            self.end_dispute()
+            self._end_dispute()
+        self._save()
 
-    def end_dispute(self) -> None:
-        """The log is no help, and a peer's snapshot may be. The charges stay."""
-        self._disputed_until = self._clock()
+    def give_up_dispute(self, command: Index) -> bool:
+        """Learn that no start gets past `command`. If the disputed one is later, end the dispute and say so."""
+        if is_out_of_reach := command < self.disputed():
+            self._end_dispute()
+        return is_out_of_reach
 
     def charge(self, snapshot: Snapshot, answer: Evidence) -> None:
         """Hold an answer against a snapshot, since neither rebuilds nor time have cured it."""
         self._add(Charge(snapshot, answer, is_sure=answer.status not in _BUSY))
         self._open_dispute()
+        self._save()
 
     def charge_errors(self, snapshot: Snapshot) -> bool:
         """Hold against a snapshot the errors that came from it more than once; say whether one is unlike loading.
@@ -146,10 +179,24 @@ class Charges:
         ]
         if not self._charges and not any(error.is_disputed for error in self._errors):
             self._disputed_until = None  # the next dispute gets all of its time
+        self._save()
 
-    def withdraw_all(self) -> None:
-        """Going back is no use any more, so no snapshot that was given up so far is to blame. The errors stay."""
-        self._charges.clear()
+    def withdraw_until(self, command: Index) -> None:
+        """Going back is no use for `command`, so no snapshot is to blame for answers up to there. The errors stay."""
+        self._charges = [one for one in self._charges if one.answer.command > command]
+        self._save()
+
+    def to_try_again(self, start: Index, is_void: Callable[[Index], bool]) -> Snapshot | None:
+        """Return the snapshot that gets a second try, if any, now that the copy has caught up from `start`."""
+        self.note_right(start, FOR_EVER)
+        left = [one for one in self._charges if start < one.answer.command and not is_void(one.answer.command)]
+        if not left or any(one.is_sure for one in left) or len(self._tried_again) == SECOND_TRIES_MAX:
+            return None
+        first = min(left, key=lambda one: one.answer.command)  # a later snapshot might skip that command
+        self._tried_again.append(first)
+        self._disputed_until = self._clock() + DISPUTE_SECONDS_MAX  # a long replay may have used up the time
+        self._save()
+        return first.snapshot
 
     def verdict(self, start: Index, is_void: Callable[[Index], bool]) -> Charge | None:
         """Return the first of the surest charges, now that the copy is ready from `start`.
@@ -165,8 +212,36 @@ class Charges:
         ]
         self._errors.clear()
         self._charges.clear()
+        self._tried_again.clear()
         self._disputed_until = None
+        self._save()
         return max(left, key=lambda one: one.is_sure, default=None)
+
+    def _in_dispute(self) -> list[tuple[Evidence, Index]]:
+        """Return the disputed answers, each with the start that gave it."""
+        if self._disputed_until is None or self._clock() >= self._disputed_until:
+            return []
+        errors = [(error.answer, error.start) for error in self._errors if error.is_disputed]
+        return errors + [(one.answer, one.snapshot.index) for one in self._charges]
+
+    def _save(self, *, is_new_sidecar: bool = False) -> None:
+        """Have the file name the first disputed command, or be gone."""
+        dispute = None
+        if first := min(self._in_dispute(), key=lambda one: one[0].command, default=None):
+            sidecars = self._saved.sidecars + is_new_sidecar if self._saved else 1
+            dispute = _Dispute(first[1], first[0], self._version, sidecars)
+        if self._file is None or dispute == self._saved:
+            return
+        self._saved = dispute
+        if dispute is None:
+            remove_memo(self._file)
+        else:
+            write_memo(self._file, dispute)
+
+    def _end_dispute(self) -> None:
+        """The log is no help, and a peer's snapshot may be. The charges stay."""
+        self._disputed_until = self._clock()
+        self._save()
 
     def _open_dispute(self) -> None:
         if self._disputed_until is None:

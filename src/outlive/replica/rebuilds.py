@@ -28,6 +28,7 @@ LOADING = "; a service that loads needs --ready PATH"
 PASSING_REFUSAL = " (first look for a limit or a lock that goes by the clock, and not by Outlive-Time)"
 ANSWERED_OTHERWISE = " got another answer here"
 EARLIER_START = "its snapshot may lack state, so an earlier start is tried"
+NEWEST_START = "the log can't be repeated this far, so the newest snapshot is tried"
 DIFFERENCES_MAX = 3
 """A copy that differs so often in a row, at whichever commands, can't be kept the same.
 Two comparable differences at one command are enough. While writes are refused, only that second rule holds."""
@@ -39,6 +40,8 @@ class Rebuilds:
     def __init__(self, majority: Majority) -> None:
         self.go_back: Callable[[Evidence], bool] = lambda answer: False
         """Has the copy start from before its snapshot, because of this answer; False if it can't."""
+        self.give_up_dispute: Callable[[Index], bool] = lambda command: False
+        """Lets a later snapshot skip this command, if a dispute stood in the way; False if none did (see `charges`)."""
         self.was_restored: Callable[[], bool] = lambda: False
         """Whether the service started from a snapshot that its own version took."""
         self._majority = majority
@@ -61,7 +64,7 @@ class Rebuilds:
 
         the first row that holds                        the next service
         it may be loading, and `pause` can still grow   gets more time before its first command
-        it is the copy's fault, and one too many        starts from further back; if it can't, the copy gives up
+        it is the copy's fault, and one too many        starts from further back, or else later; or the copy gives up
         anything else                                   starts like this one; the copy's own fault is counted
 
         Say that a start takes a second, and the service always answers 503. The pauses are 0.1, 1.1, 3.2, 7.4 s and so
@@ -78,7 +81,13 @@ class Rebuilds:
         elif is_to_blame and self._is_one_too_many(trouble):
             if trouble.parts and (trouble.at, trouble.parts) == (self._last.at, self._last.parts):
                 self._repeated_at = trouble.at
-            why = f"{why}; {EARLIER_START}" if self._goes_back(trouble) else self._give_up(trouble)
+            if self._goes_back(trouble):
+                why += f"; {EARLIER_START}"
+            elif self.give_up_dispute(trouble.at):
+                self._in_a_row, self._last = 0, Trouble(0, "")  # two more starts: a peer's snapshot has yet to come
+                return f"{trouble.command}: {why}; {NEWEST_START}"
+            else:
+                why = self._give_up(trouble)
         else:
             self._in_a_row += 1 if is_to_blame else 0
             self._majority.loading.had_time |= trouble.transient  # no service loads for this long

@@ -161,7 +161,7 @@ class Recheck:
             self._restorer.start_early(self._case.restored_index)
 
     def _open(self, trouble: Trouble) -> None:
-        may_be_loading = trouble.transient and trouble.at == self._restorer.restored_index + 1
+        may_be_loading = trouble.transient and trouble.at == self._majority.loading.first_sent
         is_of_the_moment = trouble.status >= 500 or trouble.status in TRY_LATER or may_be_loading
         if not is_of_the_moment and trouble.at != self._last_opened_at:
             self._keep(_Case(trouble, self._restorer.restored_index, self._restorer.version, trouble.transient))

@@ -52,7 +52,8 @@ log = structlog.get_logger(room="replica")
 
 State = Literal["starting", "replaying", "ready", "lagging", "down"]
 OTHER_START = "a newer snapshot has come, or the one that it started from was put aside"
-LATER_START = "that was from the earliest start, so a later one is tried"
+SENT_DUMMY = "Outlive has sent it a test request, to learn what ends it"
+SECOND_TRY = "it has caught up from an earlier start, so the snapshot is tried once more: its errors may have passed"
 FIRST_SNAPSHOT = "it catches up by a peer's snapshot, which is no fault"
 
 
@@ -97,6 +98,8 @@ class Recovery:
         self._inquest = Inquest(applier, pool)
         if restorer is not None:
             self._rebuilds.go_back = self._inquest.go_back = restorer.go_back
+            self._rebuilds.give_up_dispute = restorer.charges.give_up_dispute
+            restorer.charges.keep_in(self._majority.directory, restorer.version)
             restorer.answers_gap_end = self._majority.agreement.gap_end
             self._rebuilds.was_restored = restorer.has_restored_own
             self._majority.rulings.on_undone_before_log = functools.partial(self._need_snapshot_after, restorer)
@@ -255,7 +258,7 @@ class Recovery:
         `overtaken`   a snapshot leads further               is sent again, if not held   counts
         `failing`     a call fails: `Failures.judge_calls`   see there                    is distrusted if it lives
         `hanging`     it gives no signs of life              is sent again                is distrusted
-        `serving`     an `inquest` has sent a test request   -                            -
+        `serving`     a test request, or a second try        is sent again                -
         `dying`       the process ends                       is a suspect, unless agreed  counts
 
         `differing` is fed by `_on_difference`: see "A copy that differs" in ARCHITECTURE.md.
@@ -272,7 +275,7 @@ class Recovery:
         self._inquest.begin()
         ended_before = self._service.is_dying()
         self._applier.start()
-        serving = asyncio.create_task(self._serve_unless_dummy())
+        serving = asyncio.create_task(self._serve())
         dying = asyncio.create_task(self._service.wait_ended())
         failing = asyncio.create_task(self.failures.judge_calls())
         differing = asyncio.create_task(self._troubles.get())
@@ -299,7 +302,7 @@ class Recovery:
             elif hanging.done():
                 why = self.failures.hung_by_itself()
             elif serving.done():
-                why = "Outlive has sent it a test request, to learn what ends it"
+                why = serving.result()
             else:
                 why = "the service has ended"
                 self.failures.service_ended(saw_calls=not ended_before)
@@ -321,11 +324,11 @@ class Recovery:
     def _count_difference(self, trouble: Trouble) -> str:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
         if self._restorer is not None and trouble.blame == "copy":
-            if trouble.transient:
+            if trouble.transient and not self._restorer.is_repeat:
                 is_first = trouble.at == self._majority.loading.first_sent
                 self._restorer.note_error(Evidence.of(trouble), is_first=is_first)
-            if self._restorer.try_later_start(trouble.at, is_error=trouble.transient):
-                return f"{trouble.command}: {trouble.why}; {LATER_START}"  # or an old answer could stop all writes
+            if next_start := self._restorer.after_wrong_answer:
+                return f"{trouble.command}: {trouble.why}; {next_start}"  # or an old answer could stop all writes
         if self.recheck is not None and (next_start := self.recheck.take(trouble)):
             return f"{trouble.command}: {trouble.why}; {next_start}"
         if trouble.blame == "request":
@@ -335,26 +338,36 @@ class Recovery:
             self._reset_restore_counts()
         return self._rebuilds.judge(trouble, self._loop.time())
 
-    async def _serve_unless_dummy(self) -> None:
-        """Serve once any inquest is over. Returns only if that sends a dummy: our own request in place of a command."""
+    async def _serve(self) -> str:
+        """Serve once any inquest is over. Return why the service has to make room for another, if it has to.
+
+        An inquest may send a dummy: our own request in place of a command.
+        """
         while self._inquest.open:
             await self._inquest.go_on()
             self._reset_restore_counts()
             if self._inquest.has_sent_dummy:
                 self._applier.stop()
                 self._reset_penalties()
-                return
+                return SENT_DUMMY
         self._applier.advance()
         await self._keep_up()
+        self._reset_penalties()
+        return SECOND_TRY
 
     async def _keep_up(self) -> None:
-        """Become ready once this copy is level with the others, and again each time that it fell behind."""
+        """Become ready once this copy is level with the others, and again each time that it fell behind.
+
+        Returns only if a snapshot gets a second try first.
+        """
         while True:
             while not await self._is_level():
                 pass
             if self._awaits_peers():
                 await asyncio.sleep(limits.ANSWERS_BEAT_SECONDS)
                 continue
+            if self._plan_second_try():
+                return
             self._rebuilds.reset()
             self.why_rebuilt, self._outvoted_at = "", 0
             self._majority.last_call.is_kept = False
@@ -366,6 +379,13 @@ class Recovery:
             self._enter("ready")
             await self._fallen_behind()
             self._enter("lagging")
+
+    def _plan_second_try(self) -> bool:
+        """A `contract` service would go on from its own files, and an open recheck has starts of its own."""
+        if self._restorer is None or self.recheck is None:
+            return False
+        self.recheck.close_if_agreed()
+        return not self.recheck.needs_log() and self._restorer.plan_second_try(self._is_void)
 
     def _awaits_peers(self) -> bool:
         """Or a copy that has parted would serve after each start, and a fast clock could set the agreed time."""

@@ -25,6 +25,7 @@ second row is unlike loading, the copy *leaps*: it tries the earliest start, by 
 
     the first row that holds, and has a sound start   the next start
     a snapshot closes a gap in the log                the newest snapshot
+    a snapshot gets a second try (see `charges`)      that one; if it fails, the start that had caught up
     a `recheck` or a leap has called `start_early`    that one; the recheck has the last word
     a command is disputed (see `charges`)             the newest before that command, unless answers are missing here
     anything else                                     the newest snapshot
@@ -71,6 +72,8 @@ MAY_BE_MENDED = (
     "another version took that snapshot, so an earlier start is tried: if this one has mended the export, and the log"
     " is still whole, all is well once its first drill has passed"
 )
+LATER_START = "that was from the earliest start, so a later one is tried"
+EARLIER_AGAIN = "that was the snapshot's second try, so the earlier start is next"
 SHORT_LOG = "its newest snapshot is at command %d, and no peer has sent the log or the answers up to there yet"
 SHORT_LOG_HINT = "start the other replicas; if all run and their logs are from a backup, put a newer log back"
 TWO_VERSIONS_BACK = (
@@ -150,10 +153,15 @@ class Restorer:
         """No snapshot before this slot will do, even if the log leads on from it."""
         self._early: Slot | None = None
         """Where the next start is, if not at the newest snapshot; 0 for the beginning of the log."""
+        self._early_since: Index = 0
+        """The start that was last asked for. The log may lead on only from a later one."""
         self._leaps = False
         """The last early start that was asked for is a leap, and the copy has not been ready since."""
         self._has_leapt = False
         """Since the copy was last ready."""
+        self._to_try_again: Snapshot | None = None
+        """The next start, though it was given up."""
+        self._is_second_try = False
         self._failure = ""
         """Why the last restore failed; see `failure` for how long that counts."""
         self._failed_at: Slot = 0
@@ -191,11 +199,15 @@ class Restorer:
         return self._store.in_restore
 
     async def _choose(self) -> Snapshot | None:
-        self._restored, self.is_early = None, False
-        early, self._early = self._early, None
+        self._restored, self.is_early, self._is_second_try = None, False, False
         await self._wait_for_log()
         point = self._ordering.status().point  # a snapshot beyond it closes a gap in the log, and can't wait
         has_no_gap = all(one.slot <= point for one in self._store.held)
+        again, self._to_try_again = self._to_try_again, None
+        if again and has_no_gap and self._leads_on(again) and await asyncio.to_thread(self._store.is_sound, again):
+            self._is_second_try = True
+            return again
+        early, self._early = self._early, None
         if early is not None and has_no_gap:
             snapshot = await asyncio.to_thread(self._store.newest_sound, early)
             if _slot_of(snapshot) == early >= self._first_slot:
@@ -244,6 +256,9 @@ class Restorer:
         """No start before this one leads to the present state."""
         return max(self._ordering.base.slot, self._earliest)
 
+    def _leads_on(self, snapshot: Snapshot) -> bool:
+        return snapshot.slot >= self._first_slot and exists(snapshot.path)
+
     @property
     def newest_index(self) -> Index:
         """Of the snapshot that a rebuild would start from; 0 for none."""
@@ -251,7 +266,7 @@ class Restorer:
 
     def start_early(self, since: Index) -> None:
         """Have the next start be the oldest from index `since` on. Another version may have executed what is before."""
-        self._leaps = False
+        self._leaps, self._early_since = False, since
         starts = (0, 0), *((snapshot.slot, snapshot.index) for snapshot in self._store.held)
         self._early = min((slot for slot, index in starts if slot >= self._first_slot and index >= since), default=None)
 
@@ -369,11 +384,11 @@ class Restorer:
 
         A snapshot that no drill has tried may lack an id counter. Writes would be refused as if the service went by
         chance, and after a restart of all copies they would serve what came of the wrong ids.
-        Return False if going back is no use. Snapshots that were given up on the way here are not blamed then.
+        Return False if going back is no use. No snapshot is blamed then for an answer up to this one.
         """
         snapshot = self._restored if self.has_restored_own() else None
         if snapshot is None or self._store.is_proven(snapshot.hash) or not self._can_start_before(snapshot):
-            self.charges.withdraw_all()
+            self.charges.withdraw_until(answer.command)
             return False
         self._store.doubt(snapshot)
         self.charges.charge(snapshot, answer)
@@ -383,27 +398,37 @@ class Restorer:
         """Learn of an error in place of the agreed answer; see `Charges.note_error`."""
         self.charges.note_error(self.restored_index, answer, is_first=is_first, is_earliest=self._is_earliest)
 
-    def try_later_start(self, command: Index, *, is_error: bool) -> bool:
-        """Learn of a wrong answer. If this start has skipped a snapshot that may be sound, that is next: say so.
+    @property
+    def after_wrong_answer(self) -> str:
+        """Which start is next if this one is only a trial, whose wrong answer does not count against the copy."""
+        return EARLIER_AGAIN if self._is_second_try else LATER_START if self.is_early and self._leaps else ""
 
-        An error may be an accident, so it has to come twice: see `Charges.note_error`.
-        """
-        if self.is_early:
-            return self._leaps
-        if self._is_earliest and not is_error and command < self.charges.disputed() <= self.newest_index:
-            self.charges.end_dispute()
-            return True
-        return False
+    @property
+    def is_repeat(self) -> bool:
+        """Whether the copy has got further from this start before. Then an error says nothing against its snapshot."""
+        return self.is_early and not self._leaps and self.restored_index == self._early_since
 
     @property
     def _is_earliest(self) -> bool:
         return _slot_of(self._restored) <= self._first_slot
 
+    def plan_second_try(self, is_void: Callable[[Index], bool]) -> bool:
+        """Learn that the copy has caught up. Say whether a snapshot gets its second try before the copy serves."""
+        has_drills = self._store.proven_slot != ALL_PROVEN
+        snapshot = self.charges.to_try_again(self.restored_index, is_void) if has_drills else None
+        if snapshot is None or not self._leads_on(snapshot):
+            return False
+        self._to_try_again = self._store.in_restore = snapshot
+        self.start_early(self.restored_index)
+        return True
+
     def note_ready(self, is_void: Callable[[Index], bool]) -> None:
         """Learn that the copy has given the agreed answers. If that took an earlier start, the snapshot is to blame."""
         self.reset_counts()
-        self._store.in_restore = None
-        self._leaps = self._has_leapt = False
+        if self._is_second_try and self._restored is not None:
+            self._store.acquit(self._restored)
+        self._store.in_restore = self._early = None
+        self.is_early = self._leaps = self._has_leapt = self._is_second_try = False
         if (charge := self.charges.verdict(self.restored_index, is_void)) is None:
             return
         why = (LACKS_STATE if charge.is_sure else MAY_LACK_STATE) % charge.answer.request

@@ -321,6 +321,11 @@ class SnapshotStore:
         with self._lock:
             self.doubted |= {snapshot.hash}
 
+    def acquit(self, snapshot: Snapshot) -> None:
+        """Use this one again."""
+        with self._lock:
+            self.doubted -= {snapshot.hash}
+
     def reconsider(self) -> bool:
         """Use them all again; False if none was in doubt."""
         with self._lock:
