@@ -2,7 +2,7 @@
 
 import asyncio
 import itertools
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 import pytest
@@ -362,3 +362,34 @@ async def test_an_error_in_the_early_start_of_a_recheck_opens_no_dispute(drilled
     drilled.majority.on_rebuild(Trouble(26, "the body", blame="copy", status=200, request=b"POST / HTTP/1.1"))
     await until(lambda: starts and drilled.recovery.ready)
     assert (starts, drilled.restorer.restored_index, drilled.restorer.failure) == ([10], 20, "")
+
+
+async def verdict_after(copy: Copy, status: Callable[[int, int], int]) -> tuple[list[str], str]:
+    """Restart it until it is ready. `status` has the error for a start and a command, or 0."""
+    found: list[str] = []
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.line.startswith("POST") and (error := status(copy.restorer.restored_index, int(request.body))):
+            writer.write(http(b"", error))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer, copy.restorer.on_state_missing = answer, found.append
+    await copy.process.kill()
+    await until(lambda: copy.process.restarts and copy.recovery.ready)
+    return found, copy.recovery.suspicion
+
+
+async def test_a_second_try_that_gets_past_its_charge_is_held_to_the_later_answers(drilled: Copy) -> None:
+    failures = [500] * limits.RESTORES_MAX
+
+    def status(start: int, command: int) -> int:
+        return failures.pop() if command == 22 and failures else 404 * ((start, command) == (20, 25))
+
+    assert await verdict_after(drilled, status) == (["POST /"], "")
+
+
+async def test_a_fault_that_comes_and_goes_at_both_starts_is_not_held_against_the_snapshot(drilled: Copy) -> None:
+    statuses = iter([*[404] * limits.RESTORES_MAX, 404, 0, 404, 404])
+    assert await verdict_after(drilled, lambda start, command: next(statuses, 0) if command == 21 else 0) == ([], "")
+    assert not drilled.store.doubted

@@ -122,6 +122,10 @@ class Charges:
         """Return the first command at which an earlier start may yet show that a snapshot lacks state; 0 for none."""
         return min((answer.command for answer, _ in self._in_dispute()), default=0)
 
+    def is_charged(self, snapshot: Snapshot) -> bool:
+        """Say whether anything is held against a snapshot."""
+        return any(one.snapshot is snapshot for one in self._charges)
+
     def note_error(self, start: Index, answer: Evidence, *, is_first: bool, is_earliest: bool) -> None:
         """Learn of an error. `is_first`: it is the service's first write. `is_earliest`: no start is earlier."""
         is_busy = answer.status in _BUSY
@@ -188,7 +192,6 @@ class Charges:
 
     def to_try_again(self, start: Index, is_void: Callable[[Index], bool]) -> Snapshot | None:
         """Return the snapshot that gets a second try, if any, now that the copy has caught up from `start`."""
-        self.note_right(start, FOR_EVER)
         left = [one for one in self._charges if start < one.answer.command and not is_void(one.answer.command)]
         if not left or any(one.is_sure for one in left) or len(self._tried_again) == SECOND_TRIES_MAX:
             return None

@@ -154,6 +154,11 @@ class Recheck:
             self._blame_snapshots(case)  # the early start had got past this other command
         return ""
 
+    def repeats_start(self) -> bool:
+        """Say whether the outvoted service had this start too. It got further, so the snapshot explains no error."""
+        case, restorer = self._case, self._restorer
+        return case is not None and restorer.is_early and restorer.restored_index == case.restored_index
+
     def prepare_start(self) -> None:
         """Have the next start be an early one, until one has told something: the service may load, or be killed."""
         if self._case is not None and self._case.step in ("early", "leaving"):

@@ -160,7 +160,7 @@ class Recovery:
 
     def _note_progress(self) -> None:
         if self._restorer is not None:
-            self._restorer.charges.note_right(self._restorer.restored_index, self._majority.agreement.confirmed)
+            self._restorer.note_right(self._majority.agreement.confirmed)
 
     def _note_no_answer(self) -> None:
         """A service may end or hang in its replay because it misses what its snapshot has left out."""
@@ -324,7 +324,7 @@ class Recovery:
     def _count_difference(self, trouble: Trouble) -> str:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
         if self._restorer is not None and trouble.blame == "copy":
-            if trouble.transient and not self._restorer.is_repeat:
+            if trouble.transient and not (self.recheck is not None and self.recheck.repeats_start()):
                 is_first = trouble.at == self._majority.loading.first_sent
                 self._restorer.note_error(Evidence.of(trouble), is_first=is_first)
             if next_start := self._restorer.after_wrong_answer:

@@ -51,6 +51,7 @@ from outlive.ordering import Ordering
 from outlive.paths import exists
 from outlive.replica.charges import Charges, Evidence
 from outlive.replica.drivers import StateDriver, Unavailable
+from outlive.replica.notes import FOR_EVER
 from outlive.replica.sessions import SessionTable
 from outlive.storage.snapshot_file import Snapshot
 from outlive.storage.snapshots import ALL_PROVEN, SnapshotStore
@@ -153,8 +154,6 @@ class Restorer:
         """No snapshot before this slot will do, even if the log leads on from it."""
         self._early: Slot | None = None
         """Where the next start is, if not at the newest snapshot; 0 for the beginning of the log."""
-        self._early_since: Index = 0
-        """The start that was last asked for. The log may lead on only from a later one."""
         self._leaps = False
         """The last early start that was asked for is a leap, and the copy has not been ready since."""
         self._has_leapt = False
@@ -266,7 +265,7 @@ class Restorer:
 
     def start_early(self, since: Index) -> None:
         """Have the next start be the oldest from index `since` on. Another version may have executed what is before."""
-        self._leaps, self._early_since = False, since
+        self._leaps = False
         starts = (0, 0), *((snapshot.slot, snapshot.index) for snapshot in self._store.held)
         self._early = min((slot for slot, index in starts if slot >= self._first_slot and index >= since), default=None)
 
@@ -398,15 +397,20 @@ class Restorer:
         """Learn of an error in place of the agreed answer; see `Charges.note_error`."""
         self.charges.note_error(self.restored_index, answer, is_first=is_first, is_earliest=self._is_earliest)
 
+    def note_right(self, until: Index) -> None:
+        """Learn that this start has given the agreed answers up to a command.
+
+        A second try that has got past its charge is a start like any other: a later wrong answer has to count.
+        """
+        self.charges.note_right(self.restored_index, until)
+        if self._is_second_try and self._restored is not None and not self.charges.is_charged(self._restored):
+            self._store.acquit(self._restored)
+            self._is_second_try, self._early = False, None
+
     @property
     def after_wrong_answer(self) -> str:
         """Which start is next if this one is only a trial, whose wrong answer does not count against the copy."""
         return EARLIER_AGAIN if self._is_second_try else LATER_START if self.is_early and self._leaps else ""
-
-    @property
-    def is_repeat(self) -> bool:
-        """Whether the copy has got further from this start before. Then an error says nothing against its snapshot."""
-        return self.is_early and not self._leaps and self.restored_index == self._early_since
 
     @property
     def _is_earliest(self) -> bool:
@@ -414,6 +418,7 @@ class Restorer:
 
     def plan_second_try(self, is_void: Callable[[Index], bool]) -> bool:
         """Learn that the copy has caught up. Say whether a snapshot gets its second try before the copy serves."""
+        self.note_right(FOR_EVER)
         has_drills = self._store.proven_slot != ALL_PROVEN
         snapshot = self.charges.to_try_again(self.restored_index, is_void) if has_drills else None
         if snapshot is None or not self._leads_on(snapshot):
@@ -425,10 +430,8 @@ class Restorer:
     def note_ready(self, is_void: Callable[[Index], bool]) -> None:
         """Learn that the copy has given the agreed answers. If that took an earlier start, the snapshot is to blame."""
         self.reset_counts()
-        if self._is_second_try and self._restored is not None:
-            self._store.acquit(self._restored)
         self._store.in_restore = self._early = None
-        self.is_early = self._leaps = self._has_leapt = self._is_second_try = False
+        self._leaps = self._has_leapt = self._is_second_try = False
         if (charge := self.charges.verdict(self.restored_index, is_void)) is None:
             return
         why = (LACKS_STATE if charge.is_sure else MAY_LACK_STATE) % charge.answer.request
