@@ -1,7 +1,8 @@
-"""Which wrong answers count against a snapshot. `test_recheck.py` has more with whole copies."""
+"""Which wrong answers count against a snapshot, by themselves and at whole copies. `test_recheck.py` has more."""
 
 import asyncio
 import itertools
+import random
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
@@ -115,7 +116,9 @@ def test_the_log_is_let_go_once_its_earliest_start_fails_alike(snapshot: Snapsho
     """A copy that is sick for another reason may heal by a peer's snapshot."""
     charges = after_errors(5)
     assert charges.charge_errors(snapshot)
-    charges.note_error(0, NOT_FOUND, is_first=False, is_earliest=True)
+    for _ in range(2):
+        assert charges.disputed(), "once may be an accident"
+        charges.note_error(0, NOT_FOUND, is_first=False, is_earliest=True)
     charges.note_error(10, NOT_FOUND, is_first=False, is_earliest=False)
     assert not charges.disputed()
 
@@ -160,6 +163,33 @@ def test_a_dispute_ends_if_the_service_keeps_ending_at_the_first_command_of_the_
         assert charges.disputed()
         charges.note_error(0, KILLED._replace(command=1), is_first=True, is_earliest=True)
     assert not charges.disputed()
+
+
+def test_a_charge_for_being_busy_is_disputed_too(snapshot: Snapshot) -> None:
+    """Or the earlier start would take checkpoints, which push out the snapshot before its second try."""
+    charges = after_errors(5, NOT_FOUND._replace(status=429))
+    assert not charges.disputed()
+    charges.charge_errors(snapshot)
+    assert charges.disputed() == NOT_FOUND.command
+
+
+def test_a_command_that_fails_in_two_ways_is_charged(snapshot: Snapshot) -> None:
+    """A service that hangs up gives no answer at first, and a 502 once each call has a connection of its own."""
+    charges, hung_up = after_errors(1, NOT_FOUND._replace(status=0)), NOT_FOUND._replace(status=502)
+    charges.note_error(20, hung_up, is_first=False, is_earliest=False)
+    charges.charge_errors(snapshot)
+    assert charges.to_try_again(10, none_is_void) == snapshot
+    charges.note_error(20, hung_up, is_first=False, is_earliest=False)
+    assert charges.verdict(10, none_is_void) == Charge(snapshot, hung_up, is_sure=True)
+
+
+def test_a_charge_outlasts_trouble_at_another_command(snapshot: Snapshot) -> None:
+    charges = Charges(lambda: 0.0)
+    charges.charge(snapshot, NOT_FOUND)
+    charges.withdraw(NOT_FOUND.command + 1)
+    assert charges.is_charged(snapshot)
+    charges.withdraw(NOT_FOUND.command)
+    assert not charges.is_charged(snapshot)
 
 
 def test_second_tries_that_tell_nothing_come_to_an_end(snapshot: Snapshot) -> None:
@@ -393,3 +423,33 @@ async def test_a_fault_that_comes_and_goes_at_both_starts_is_not_held_against_th
     statuses = iter([*[404] * limits.RESTORES_MAX, 404, 0, 404, 404])
     assert await verdict_after(drilled, lambda start, command: next(statuses, 0) if command == 21 else 0) == ([], "")
     assert not drilled.store.doubted
+
+
+@pytest.mark.parametrize("seed", range(30))
+async def test_accidents_neither_hide_a_lack_of_state_nor_pass_for_one(
+    drilled: Copy, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    """Snapshots may fail one command each time. Two others fail now and then, and a later snapshot may come."""
+    monkeypatch.setattr(limits, "REST_SECONDS", 0.03)
+    rng, found, kills = random.Random(seed), list[str](), list[asyncio.Task[None]]()
+    lacking, failing = rng.choice([(), (20,), (10, 20)]), rng.sample(range(21, 27), 3)
+    symptom, later_from = rng.choice([0, 404, 500]), rng.choice([3, 5, 8, 100])
+    accidents = {(rng.randint(1, 9), rng.choice([3, 13, one])): rng.choice([0, 404, 500, 503]) for one in failing[1:]}
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        command, life = int(request.body) if request.line.startswith("POST") else 0, drilled.process.restarts
+        if life >= later_from and drilled.store.last_index != 26:
+            made(drilled.store, 26, b"\n".join([b"26", *bodies(1, 26)]))
+        lacks = command == failing[0] and drilled.restorer.restored_index in lacking
+        match accidents.get((life, command), symptom if lacks else None):
+            case None:
+                await drilled.keeper.serve(request, writer)
+            case 0:
+                kills.append(asyncio.create_task(drilled.process.kill()))
+            case status:
+                writer.write(http(b"", status))
+
+    drilled.keeper.answer, drilled.restorer.on_state_missing = answer, found.append
+    await drilled.process.kill()
+    await until(lambda: drilled.process.restarts and drilled.recovery.ready, 30)
+    assert (bool(found or drilled.recovery.suspicion), drilled.majority.rulings.halting) == (bool(lacking), None)

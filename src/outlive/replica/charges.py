@@ -7,8 +7,8 @@ A service that loads, or a lock that is released, can look the same. So there ar
 
        it is given up by                        for                        the charge is sure
        `Restorer.go_back`                       a wrong answer, or an end  unless that says "try again later"
-       `Restorer.restore`, after RESTORES_MAX   an error that came twice   if it is a refusal, one of the last two
-                                                                           errors, and not at the first write
+       `Restorer.restore`, after RESTORES_MAX   a command that failed      if a refusal came twice, lately, and not
+                                                twice                      at the first write
 
 2. A charge is withdrawn if its command gets the right answer from that snapshot or a later one.
    An earlier start may give the same error before it gives the right answer. Then the error seems to pass by itself:
@@ -24,10 +24,11 @@ In the example, with a service that starts in a second:
     20, 4 x   404          the same, with longer pauses; then snapshot 20 is given up, and `charge_errors`
     0         201          the copy is ready, and the `verdict` is sure
 
-The start from 0 is a *leap* (see `restore`). A command is `disputed` after `go_back`, and after an error that does not
+The start from 0 is a *leap* (see `restore`). A command is `disputed` after a charge, and after an error that does not
 just say "try again later"; an end or a hang counts as an error. No log is cut then, and no start skips the command:
-that would hide a loss. The dispute ends with the verdict, when the earliest start fails too, when no start gets as far
-as the command, or after DISPUTE_SECONDS_MAX. The next sidecar finds it in a file, and gathers the errors anew.
+that would hide a loss. Nor is a checkpoint taken, for two of those would push out the snapshot before its second try.
+The dispute ends with the verdict, when the earliest start gives one error twice, when no start gets as far as the
+command, or after DISPUTE_SECONDS_MAX. The next sidecar finds it in a file, and gathers the errors anew.
 
 A sure verdict keeps the log for as long as this version runs. Any other keeps it until a later drill passes.
 Without drills there is no second try, a verdict is only told, and the log is cut as ever.
@@ -104,7 +105,7 @@ class Charges:
         self._charges: list[Charge] = []
         self._disputed_until: float | None = None
         """None until something speaks against a snapshot."""
-        self._tried_again: list[Charge] = []
+        self._second_tries = 0
         self._file: Path | None = None
         self._version = ""
         self._saved: _Dispute | None = None
@@ -131,12 +132,15 @@ class Charges:
         is_busy = answer.status in _BUSY
         error = _Error(start, answer, may_be_loading=is_first or is_busy, is_disputed=not (is_earliest or is_busy))
         self._errors.append(error)
-        if self._tried_again and (start, answer) == ((tried := self._tried_again[-1]).snapshot.index, tried.answer):
-            self._charges = [one._replace(is_sure=True) if one == tried else one for one in self._charges]
+        if self._second_tries:
+            self._charges = [
+                one._replace(is_sure=True) if (one.snapshot.index, one.answer) == (start, answer) else one
+                for one in self._charges
+            ]
         is_passing = error.may_be_loading and answer.status != 0  # no pause cures an end
         if error.is_disputed:
             self._open_dispute()
-        elif is_earliest and not is_passing and sum(one.answer == answer for one in self._errors) > 1:
+        elif is_earliest and not is_passing and self._errors.count(error) > 1:
             self._end_dispute()
         self._save()
 
@@ -149,11 +153,9 @@ class Charges:
     def charge(self, snapshot: Snapshot, answer: Evidence) -> None:
         """Hold an answer against a snapshot, since neither rebuilds nor time have cured it."""
         self._add(Charge(snapshot, answer, is_sure=answer.status not in _BUSY))
-        self._open_dispute()
-        self._save()
 
     def charge_errors(self, snapshot: Snapshot) -> bool:
-        """Hold against a snapshot the errors that came from it more than once; say whether one is unlike loading.
+        """Hold against a snapshot the commands that failed from it more than once; say whether one is unlike loading.
 
         The last start may have had an accident, so the one before counts as well.
         """
@@ -161,18 +163,23 @@ class Charges:
         repeated = [error for error in errors if errors.count(error) > 1]
         lately = [error for error in errors if error.answer.status or error in repeated][-2:]  # a kill is no answer
         telling = [error for error in repeated if error in lately and not error.may_be_loading]
-        for error in repeated:
+        failures = Counter(error.answer.command for error in errors)
+        for error in (error for error in errors if failures[error.answer.command] > 1):
             self._add(Charge(snapshot, error.answer, error in telling and is_lasting_refusal(error.answer.status)))
         return bool(telling)
 
     def note_right(self, start: Index, until: Index) -> None:
-        """Learn that a start has given the agreed answers up to command `until`."""
+        """Learn that a start has given the agreed answers up to command `until`.
+
+        `passed` counts the errors that it has got over, which came from this start or an earlier one.
+        """
         passed = Counter(one.answer for one in self._errors if one.start <= start < one.answer.command <= until)
 
         def is_cured(since: Index, answer: Evidence) -> bool:
             return since <= start < answer.command <= until or passed[answer] > 1
 
         def may_end_yet(charge: Charge) -> bool:
+            """An end may come a moment after the answer; unless it has come in place of that, and twice."""
             return not charge.answer.status and until != FOR_EVER and passed[charge.answer] < 2
 
         self._errors = deque((one for one in self._errors if not is_cured(one.start, one.answer)), KEPT_MAX)
@@ -185,18 +192,18 @@ class Charges:
             self._disputed_until = None  # the next dispute gets all of its time
         self._save()
 
-    def withdraw_until(self, command: Index) -> None:
-        """Going back is no use for `command`, so no snapshot is to blame for answers up to there. The errors stay."""
-        self._charges = [one for one in self._charges if one.answer.command > command]
+    def withdraw(self, command: Index) -> None:
+        """Going back is no use for `command`, so no snapshot is to blame for that. The errors stay."""
+        self._charges = [one for one in self._charges if one.answer.command != command]
         self._save()
 
     def to_try_again(self, start: Index, is_void: Callable[[Index], bool]) -> Snapshot | None:
         """Return the snapshot that gets a second try, if any, now that the copy has caught up from `start`."""
         left = [one for one in self._charges if start < one.answer.command and not is_void(one.answer.command)]
-        if not left or any(one.is_sure for one in left) or len(self._tried_again) == SECOND_TRIES_MAX:
+        if not left or any(one.is_sure for one in left) or self._second_tries == SECOND_TRIES_MAX:
             return None
         first = min(left, key=lambda one: one.answer.command)  # a later snapshot might skip that command
-        self._tried_again.append(first)
+        self._second_tries += 1
         self._disputed_until = self._clock() + DISPUTE_SECONDS_MAX  # a long replay may have used up the time
         self._save()
         return first.snapshot
@@ -215,8 +222,7 @@ class Charges:
         ]
         self._errors.clear()
         self._charges.clear()
-        self._tried_again.clear()
-        self._disputed_until = None
+        self._second_tries, self._disputed_until = 0, None
         self._save()
         return max(left, key=lambda one: one.is_sure, default=None)
 
@@ -253,3 +259,5 @@ class Charges:
     def _add(self, charge: Charge) -> None:
         if charge not in self._charges and len(self._charges) < KEPT_MAX:
             self._charges.append(charge)
+        self._open_dispute()
+        self._save()

@@ -383,11 +383,11 @@ class Restorer:
 
         A snapshot that no drill has tried may lack an id counter. Writes would be refused as if the service went by
         chance, and after a restart of all copies they would serve what came of the wrong ids.
-        Return False if going back is no use. No snapshot is blamed then for an answer up to this one.
+        Return False if going back is no use. No snapshot is blamed for this command then.
         """
         snapshot = self._restored if self.has_restored_own() else None
         if snapshot is None or self._store.is_proven(snapshot.hash) or not self._can_start_before(snapshot):
-            self.charges.withdraw_until(answer.command)
+            self.charges.withdraw(answer.command)
             return False
         self._store.doubt(snapshot)
         self.charges.charge(snapshot, answer)
