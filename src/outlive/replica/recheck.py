@@ -157,7 +157,7 @@ class Recheck:
     def repeats_start(self) -> bool:
         """Say whether the outvoted service had this start too. It got further, so the snapshot explains no error."""
         case, restorer = self._case, self._restorer
-        return case is not None and restorer.is_early and restorer.restored_index == case.restored_index
+        return case is not None and (restorer.start_kind, restorer.restored_index) == ("early", case.restored_index)
 
     def prepare_start(self) -> None:
         """Have the next start be an early one, until one has told something: the service may load, or be killed."""
@@ -212,7 +212,7 @@ class Recheck:
         """It can't if it is the early one, or would only skip the command."""
         restorer = self._restorer
         skips = restorer.newest_index >= trouble.at == case.trouble.at
-        return restorer.is_early and restorer.newest_index > restorer.restored_index and not skips
+        return restorer.start_kind == "early" and restorer.newest_index > restorer.restored_index and not skips
 
     def _close(self, case: _Case, *, is_settled: bool) -> None:
         """Go on. A service that starts later than the outvoted one may have forgotten what that knew."""

@@ -41,7 +41,7 @@ import asyncio
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, Literal, NamedTuple, NoReturn
 
 import structlog
 
@@ -73,14 +73,19 @@ MAY_BE_MENDED = (
     "another version took that snapshot, so an earlier start is tried: if this one has mended the export, and the log"
     " is still whole, all is well once its first drill has passed"
 )
-LATER_START = "that was from the earliest start, so a later one is tried"
-EARLIER_AGAIN = "that was the snapshot's second try, so the earlier start is next"
 SHORT_LOG = "its newest snapshot is at command %d, and no peer has sent the log or the answers up to there yet"
 SHORT_LOG_HINT = "start the other replicas; if all run and their logs are from a backup, put a newer log back"
 TWO_VERSIONS_BACK = (
     "the last version's snapshots have failed, and this one is of a version before that: if the last version migrated"
     " the state and this one does not, old and new data are mixed now"
 )
+
+StartKind = Literal["usual", "early", "leap", "second try"]
+"""An "early" start is one that the copy had before, or as near to that as the log allows."""
+_AFTER_A_TRIAL: dict[StartKind, str] = {
+    "leap": "that was from the earliest start, so a later one is tried",
+    "second try": "that was the snapshot's second try, so the earlier start is next",
+}
 
 
 class Doubt(NamedTuple):
@@ -142,8 +147,8 @@ class Restorer:
         """What a start has long been waiting for."""
         self.rolled_back = False
         """A later version's snapshot did not suit the service, which has started from an earlier one of its own."""
-        self.is_early = False
-        """The service has the start that `start_early` asked for."""
+        self.start_kind: StartKind = "usual"
+        """It counts until the copy is ready."""
         self.charges = Charges(lambda: asyncio.get_running_loop().time())
         self._store = store
         self._driver = driver
@@ -152,15 +157,12 @@ class Restorer:
         self._read_back = read_back
         self._earliest: Slot = 0
         """No snapshot before this slot will do, even if the log leads on from it."""
-        self._early: Slot | None = None
-        """Where the next start is, if not at the newest snapshot; 0 for the beginning of the log."""
-        self._leaps = False
-        """The last early start that was asked for is a leap, and the copy has not been ready since."""
+        self._early: tuple[Slot, StartKind] | None = None
+        """Where the next start is, and why, if not at the newest snapshot; 0 for the beginning of the log."""
         self._has_leapt = False
         """Since the copy was last ready."""
         self._to_try_again: Snapshot | None = None
         """The next start, though it was given up."""
-        self._is_second_try = False
         self._failure = ""
         """Why the last restore failed; see `failure` for how long that counts."""
         self._failed_at: Slot = 0
@@ -198,19 +200,20 @@ class Restorer:
         return self._store.in_restore
 
     async def _choose(self) -> Snapshot | None:
-        self._restored, self.is_early, self._is_second_try = None, False, False
+        self._restored, self.start_kind = None, "usual"
         await self._wait_for_log()
         point = self._ordering.status().point  # a snapshot beyond it closes a gap in the log, and can't wait
         has_no_gap = all(one.slot <= point for one in self._store.held)
         again, self._to_try_again = self._to_try_again, None
         if again and has_no_gap and self._leads_on(again) and await asyncio.to_thread(self._store.is_sound, again):
-            self._is_second_try = True
+            self.start_kind = "second try"
             return again
         early, self._early = self._early, None
         if early is not None and has_no_gap:
-            snapshot = await asyncio.to_thread(self._store.newest_sound, early)
-            if _slot_of(snapshot) == early >= self._first_slot:
-                self.is_early = True
+            slot, kind = early
+            snapshot = await asyncio.to_thread(self._store.newest_sound, slot)
+            if _slot_of(snapshot) == slot >= self._first_slot:
+                self.start_kind = kind
                 return snapshot
         if (disputed := self.charges.disputed()) and has_no_gap and not self.answers_gap_end():
             last = max((one.slot for one in self._store.held if one.index < disputed), default=0)
@@ -263,11 +266,11 @@ class Restorer:
         """Of the snapshot that a rebuild would start from; 0 for none."""
         return self._store.newest_index
 
-    def start_early(self, since: Index) -> None:
+    def start_early(self, since: Index, kind: StartKind = "early") -> None:
         """Have the next start be the oldest from index `since` on. Another version may have executed what is before."""
-        self._leaps = False
         starts = (0, 0), *((snapshot.slot, snapshot.index) for snapshot in self._store.held)
-        self._early = min((slot for slot, index in starts if slot >= self._first_slot and index >= since), default=None)
+        slots = [slot for slot, index in starts if slot >= self._first_slot and index >= since]
+        self._early = (min(slots), kind) if slots else None
 
     def refuse_before(self, index: Index, slot: Slot) -> None:
         """Ban all snapshots before the command at `index`, in `slot`, and take none of that age from a peer."""
@@ -312,8 +315,8 @@ class Restorer:
         """Skip the snapshots before this one, if there are any. Only once: some services can't start so early."""
         if not self._has_leapt and any(one.slot > self._first_slot for one in self._before(snapshot)):
             others = (one.index for one in self._store.held if one.manifest.version != self.version)
-            self.start_early(max(others, default=0))
-            self._leaps = self._has_leapt = True
+            self.start_early(max(others, default=0), "leap")
+            self._has_leapt = True
 
     async def confirm(self, snapshot: Snapshot) -> None:
         """Raise RestoreFailed if the running service lacks some of the snapshot; or may, and can start earlier.
@@ -403,14 +406,14 @@ class Restorer:
         A second try that has got past its charge is a start like any other: a later wrong answer has to count.
         """
         self.charges.note_right(self.restored_index, until)
-        if self._is_second_try and self._restored is not None and not self.charges.is_charged(self._restored):
+        if self.start_kind == "second try" and self._restored and not self.charges.is_charged(self._restored):
             self._store.acquit(self._restored)
-            self._is_second_try, self._early = False, None
+            self.start_kind, self._early = "usual", None
 
     @property
     def after_wrong_answer(self) -> str:
         """Which start is next if this one is only a trial, whose wrong answer does not count against the copy."""
-        return EARLIER_AGAIN if self._is_second_try else LATER_START if self.is_early and self._leaps else ""
+        return _AFTER_A_TRIAL.get(self.start_kind, "")
 
     @property
     def _is_earliest(self) -> bool:
@@ -431,7 +434,7 @@ class Restorer:
         """Learn that the copy has given the agreed answers. If that took an earlier start, the snapshot is to blame."""
         self.reset_counts()
         self._store.in_restore = self._early = None
-        self._leaps = self._has_leapt = self._is_second_try = False
+        self.start_kind, self._has_leapt = "usual", False
         if (charge := self.charges.verdict(self.restored_index, is_void)) is None:
             return
         why = (LACKS_STATE if charge.is_sure else MAY_LACK_STATE) % charge.answer.request
