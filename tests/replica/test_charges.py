@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 from tests.replica.copies import Copy, Mesh, bodies
 from tests.replica.parts import Request, http, until
 from tests.storage.made import CLUSTER, made
@@ -173,6 +174,23 @@ def test_a_charge_for_being_busy_is_disputed_too(snapshot: Snapshot) -> None:
     assert charges.disputed() == NOT_FOUND.command
 
 
+def test_a_charge_against_the_earliest_start_keeps_no_log(snapshot: Snapshot) -> None:
+    charges = Charges(lambda: 0.0)
+    for _ in range(2):
+        charges.note_error(20, NOT_FOUND, is_first=True, is_earliest=True)
+    charges.charge_errors(snapshot)
+    assert (charges.is_charged(snapshot), charges.disputed()) == (True, 0)
+
+
+def test_a_kill_among_the_errors_does_not_outlast_the_right_answer(snapshot: Snapshot) -> None:
+    """The second try would never end, and its later wrong answers would not count."""
+    charges = after_errors(2, FAILED)
+    charges.note_error(20, FAILED._replace(status=0), is_first=False, is_earliest=False)
+    charges.charge_errors(snapshot)
+    charges.note_right(20, FAILED.command)
+    assert not charges.is_charged(snapshot)
+
+
 def test_a_command_that_fails_in_two_ways_is_charged(snapshot: Snapshot) -> None:
     """A service that hangs up gives no answer at first, and a 502 once each call has a connection of its own."""
     charges, hung_up = after_errors(1, NOT_FOUND._replace(status=0)), NOT_FOUND._replace(status=502)
@@ -186,10 +204,20 @@ def test_a_command_that_fails_in_two_ways_is_charged(snapshot: Snapshot) -> None
 def test_a_charge_outlasts_trouble_at_another_command(snapshot: Snapshot) -> None:
     charges = Charges(lambda: 0.0)
     charges.charge(snapshot, NOT_FOUND)
-    charges.withdraw(NOT_FOUND.command + 1)
+    charges.withdraw(NOT_FOUND.command + 1, 0)
     assert charges.is_charged(snapshot)
-    charges.withdraw(NOT_FOUND.command)
+    charges.withdraw(NOT_FOUND.command, 0)
     assert not charges.is_charged(snapshot)
+
+
+@pytest.mark.parametrize(("earliest", "start", "is_told"), [(10, 26, True), (10, 10, False), (0, 26, False)])
+def test_a_command_that_fails_from_all_snapshots_is_not_skipped_in_silence(
+    snapshot: Snapshot, earliest: int, start: int, is_told: bool
+) -> None:
+    charges = Charges(lambda: 0.0)
+    charges.charge(snapshot, NOT_FOUND)
+    charges.withdraw(NOT_FOUND.command, earliest)
+    assert charges.verdict(start, none_is_void) == (Charge(snapshot, NOT_FOUND, is_sure=False) if is_told else None)
 
 
 def test_second_tries_that_tell_nothing_come_to_an_end(snapshot: Snapshot) -> None:
@@ -212,6 +240,13 @@ def test_the_next_sidecar_finds_the_dispute_but_not_for_ever(tmp_path: Path) -> 
     next_sidecar(tmp_path).note_error(20, NOT_FOUND, is_first=False, is_earliest=False)
     found = [next_sidecar(tmp_path).disputed() for _ in range(SIDECARS_MAX + 1)]
     assert found == [NOT_FOUND.command] * (SIDECARS_MAX - 1) + [0, 0]
+
+
+def test_the_next_sidecar_begins_with_the_latest_snapshot_in_dispute(tmp_path: Path) -> None:
+    charges = next_sidecar(tmp_path)
+    charges.note_error(20, NOT_FOUND, is_first=False, is_earliest=False)
+    charges.note_error(10, KILLED._replace(command=13), is_first=False, is_earliest=False)
+    assert next_sidecar(tmp_path).disputed() == NOT_FOUND.command
 
 
 @pytest.mark.parametrize("end", ["right answer", "verdict", "no help", "new version"])
@@ -420,9 +455,8 @@ async def test_a_second_try_that_gets_past_its_charge_is_held_to_the_later_answe
 
 
 async def test_a_fault_that_comes_and_goes_at_both_starts_is_not_held_against_the_snapshot(drilled: Copy) -> None:
-    statuses = iter([*[404] * limits.RESTORES_MAX, 404, 0, 404, 404])
+    statuses = iter([*[404] * limits.RESTORES_MAX, 404, 0, 404, 404, 0, 404])
     assert await verdict_after(drilled, lambda start, command: next(statuses, 0) if command == 21 else 0) == ([], "")
-    assert not drilled.store.doubted
 
 
 @pytest.mark.parametrize("seed", range(30))
@@ -453,3 +487,33 @@ async def test_accidents_neither_hide_a_lack_of_state_nor_pass_for_one(
     await drilled.process.kill()
     await until(lambda: drilled.process.restarts and drilled.recovery.ready, 30)
     assert (bool(found or drilled.recovery.suspicion), drilled.majority.rulings.halting) == (bool(lacking), None)
+
+
+@pytest.mark.parametrize("error", [404, 429, 500])
+async def test_a_later_snapshot_has_its_turn_if_every_start_fails_the_command(
+    drilled: Copy, monkeypatch: pytest.MonkeyPatch, error: int
+) -> None:
+    """The error that ends the dispute may also be the one after the longest pause, at which a copy gives up."""
+    monkeypatch.setattr(limits, "LOADING_SECONDS_MAX", 8 / 1024)
+    monkeypatch.setattr(Rebuilds, "_wait_longer", lambda self, now: setattr(self, "pause", self.pause + 1 / 1024))
+    drilled.store.pin(drilled.store.held[1].hash)
+
+    def status(start: int, command: int) -> int:
+        if start < 20 and drilled.store.last_index != 26:
+            made(drilled.store, 26, b"\n".join([b"26", *bodies(1, 26)]))
+        return error * (command == 24)
+
+    with capture_logs() as logs:
+        found, _ = await verdict_after(drilled, status)
+    assert (found, drilled.restorer.restored_index) == ([], 26)
+    assert not [line for line in logs if line["event"] == "this copy can't be kept the same"]
+
+
+async def test_an_early_start_does_not_skip_a_disputed_command(drilled: Copy) -> None:
+    """A recheck asks for the start that the copy had, and gets the next one if that was given up meanwhile."""
+    given_up = drilled.store.held[0]
+    drilled.store.doubt(given_up)
+    drilled.restorer.charges.charge(given_up, NOT_FOUND)
+    made(drilled.store, 26, b"\n".join([b"26", *bodies(1, 26)]))
+    drilled.restorer.start_early(given_up.index)
+    assert await drilled.restorer.newest() is None

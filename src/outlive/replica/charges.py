@@ -24,14 +24,20 @@ In the example, with a service that starts in a second:
     20, 4 x   404          the same, with longer pauses; then snapshot 20 is given up, and `charge_errors`
     0         201          the copy is ready, and the `verdict` is sure
 
-The start from 0 is a *leap* (see `restore`). A command is `disputed` after a charge, and after an error that does not
-just say "try again later"; an end or a hang counts as an error. No log is cut then, and no start skips the command:
-that would hide a loss. Nor is a checkpoint taken, for two of those would push out the snapshot before its second try.
-The dispute ends with the verdict, when the earliest start gives one error twice, when no start gets as far as the
-command, or after DISPUTE_SECONDS_MAX. The next sidecar finds it in a file, and gathers the errors anew.
+The start from 0 is a *leap* (see `restore`).
+
+Meanwhile the command is `disputed`, unless there is no earlier start. No log is cut then, and no start skips the
+command: that would hide a loss. Nor is a checkpoint taken, for two would push out the snapshot before its second try.
+The next sidecar finds the dispute in a file, and gathers the errors anew.
+
+    a dispute begins with                                 it ends
+    an error, an end or a hang, but no "try again later"  when its commands get the right answers, or with the verdict
+    a charge                                              when the earliest start gives an error twice, unlike loading
+                                                          when the copy would give up before it gets to the command
+                                                          after DISPUTE_SECONDS_MAX
 
 A sure verdict keeps the log for as long as this version runs. Any other keeps it until a later drill passes.
-Without drills there is no second try, a verdict is only told, and the log is cut as ever.
+Without drills a verdict is only told, and the log is cut as ever. There is no second try then, nor in state `contract`.
 A start is named by the index of its snapshot; 0 is the beginning of the log, or a `contract` service's own files.
 """
 
@@ -83,8 +89,18 @@ class Charge(NamedTuple):
 class _Error(NamedTuple):
     start: Index
     answer: Evidence
-    may_be_loading: bool
-    is_disputed: bool
+    is_first: bool
+    """It was the service's first write."""
+    is_earliest: bool
+    """No start is earlier."""
+
+    @property
+    def may_be_loading(self) -> bool:
+        return self.is_first or self.answer.status in _BUSY
+
+    @property
+    def is_disputed(self) -> bool:
+        return not (self.is_earliest or self.answer.status in _BUSY)
 
 
 class _Dispute(NamedTuple):
@@ -104,7 +120,11 @@ class Charges:
         self._errors: deque[_Error] = deque(maxlen=KEPT_MAX)
         self._charges: list[Charge] = []
         self._disputed_until: float | None = None
-        """None until something speaks against a snapshot."""
+        """None while nothing speaks against a snapshot. Once this time is past, new errors don't reopen the dispute."""
+        self._passed: deque[Evidence] = deque(maxlen=KEPT_MAX)
+        """Errors that have passed by themselves: the right answer came without an earlier start."""
+        self._unprovable: deque[Charge] = deque(maxlen=KEPT_MAX)
+        """Charges that were withdrawn for want of an earlier start. They count if the copy skips their command."""
         self._second_tries = 0
         self._file: Path | None = None
         self._version = ""
@@ -115,13 +135,13 @@ class Charges:
         self._file, self._version = directory / FILE_NAME, version
         self._saved = found = read_memo(self._file, _Dispute)
         if found is not None and found.version == version and found.sidecars < SIDECARS_MAX:
-            self._errors.append(_Error(found.start, found.answer, may_be_loading=True, is_disputed=True))
+            self._errors.append(_Error(found.start, found.answer, is_first=True, is_earliest=False))
             self._open_dispute()
         self._save(is_new_sidecar=True)
 
     def disputed(self) -> Index:
         """Return the first command at which an earlier start may yet show that a snapshot lacks state; 0 for none."""
-        return min((answer.command for answer, _ in self._in_dispute()), default=0)
+        return min((answer.command for _, answer in self._in_dispute()), default=0)
 
     def is_charged(self, snapshot: Snapshot) -> bool:
         """Say whether anything is held against a snapshot."""
@@ -129,9 +149,7 @@ class Charges:
 
     def note_error(self, start: Index, answer: Evidence, *, is_first: bool, is_earliest: bool) -> None:
         """Learn of an error. `is_first`: it is the service's first write. `is_earliest`: no start is earlier."""
-        is_busy = answer.status in _BUSY
-        error = _Error(start, answer, may_be_loading=is_first or is_busy, is_disputed=not (is_earliest or is_busy))
-        self._errors.append(error)
+        self._errors.append(error := _Error(start, answer, is_first, is_earliest))
         if self._second_tries:
             self._charges = [
                 one._replace(is_sure=True) if (one.snapshot.index, one.answer) == (start, answer) else one
@@ -153,6 +171,8 @@ class Charges:
     def charge(self, snapshot: Snapshot, answer: Evidence) -> None:
         """Hold an answer against a snapshot, since neither rebuilds nor time have cured it."""
         self._add(Charge(snapshot, answer, is_sure=answer.status not in _BUSY))
+        self._open_dispute()
+        self._save()
 
     def charge_errors(self, snapshot: Snapshot) -> bool:
         """Hold against a snapshot the commands that failed from it more than once; say whether one is unlike loading.
@@ -166,34 +186,42 @@ class Charges:
         failures = Counter(error.answer.command for error in errors)
         for error in (error for error in errors if failures[error.answer.command] > 1):
             self._add(Charge(snapshot, error.answer, error in telling and is_lasting_refusal(error.answer.status)))
+            if not error.is_earliest:
+                self._open_dispute()
+        self._save()
         return bool(telling)
 
     def note_right(self, start: Index, until: Index) -> None:
-        """Learn that a start has given the agreed answers up to command `until`.
+        """Learn that a start has given the agreed answers up to command `until`."""
 
-        `passed` counts the errors that it has got over, which came from this start or an earlier one.
-        """
-        passed = Counter(one.answer for one in self._errors if one.start <= start < one.answer.command <= until)
+        def is_answered(since: Index, answer: Evidence) -> bool:
+            return since <= start < answer.command <= until
 
-        def is_cured(since: Index, answer: Evidence) -> bool:
-            return since <= start < answer.command <= until or passed[answer] > 1
+        def stands(since: Index, answer: Evidence) -> bool:
+            return not is_answered(since, answer) and self._passed.count(answer) < 2
 
         def may_end_yet(charge: Charge) -> bool:
-            """An end may come a moment after the answer; unless it has come in place of that, and twice."""
-            return not charge.answer.status and until != FOR_EVER and passed[charge.answer] < 2
+            """An inquest's charge is for an end that comes after the right answer."""
+            return charge.is_sure and not charge.answer.status and until != FOR_EVER
 
-        self._errors = deque((one for one in self._errors if not is_cured(one.start, one.answer)), KEPT_MAX)
+        passed = [one.answer for one in self._errors if is_answered(one.start, one.answer)]
+        self._passed += passed
+        self._errors = deque((one for one in self._errors if stands(one.start, one.answer)), KEPT_MAX)
         self._charges = [
-            one._replace(is_sure=one.is_sure and not passed[one.answer])
+            one._replace(is_sure=one.is_sure and one.answer not in passed)
             for one in self._charges
-            if may_end_yet(one) or not is_cured(one.snapshot.index, one.answer)
+            if stands(one.snapshot.index, one.answer) or may_end_yet(one)
         ]
         if not self._charges and not any(error.is_disputed for error in self._errors):
             self._disputed_until = None  # the next dispute gets all of its time
         self._save()
 
-    def withdraw(self, command: Index) -> None:
-        """Going back is no use for `command`, so no snapshot is to blame for that. The errors stay."""
+    def withdraw(self, command: Index, start: Index) -> None:
+        """Going back from `start` is no use for `command`, so nothing can show that a snapshot is to blame.
+
+        If that start is a snapshot too, all may lack the same. The errors stay.
+        """
+        self._unprovable += (one for one in self._charges if start and one.answer.command == command)
         self._charges = [one for one in self._charges if one.answer.command != command]
         self._save()
 
@@ -215,30 +243,30 @@ class Charges:
         No charge is sure if that start is a peer's snapshot which skips the command: nothing has answered it anew.
         """
         self.note_right(start, FOR_EVER)
+        skipped = (one for one in self._unprovable if start >= one.answer.command)
         left = [
             one._replace(is_sure=one.is_sure and start < one.answer.command)
-            for one in self._charges
+            for one in (*self._charges, *skipped)
             if not is_void(one.answer.command)
         ]
-        self._errors.clear()
-        self._charges.clear()
+        for known in (self._errors, self._charges, self._passed, self._unprovable):
+            known.clear()
         self._second_tries, self._disputed_until = 0, None
         self._save()
         return max(left, key=lambda one: one.is_sure, default=None)
 
-    def _in_dispute(self) -> list[tuple[Evidence, Index]]:
+    def _in_dispute(self) -> list[tuple[Index, Evidence]]:
         """Return the disputed answers, each with the start that gave it."""
         if self._disputed_until is None or self._clock() >= self._disputed_until:
             return []
-        errors = [(error.answer, error.start) for error in self._errors if error.is_disputed]
-        return errors + [(one.answer, one.snapshot.index) for one in self._charges]
+        errors = [(error.start, error.answer) for error in self._errors if error.is_disputed]
+        return errors + [(one.snapshot.index, one.answer) for one in self._charges]
 
     def _save(self, *, is_new_sidecar: bool = False) -> None:
-        """Have the file name the first disputed command, or be gone."""
-        dispute = None
-        if first := min(self._in_dispute(), key=lambda one: one[0].command, default=None):
-            sidecars = self._saved.sidecars + is_new_sidecar if self._saved else 1
-            dispute = _Dispute(first[1], first[0], self._version, sidecars)
+        """Have the file name the latest start in dispute, or be gone. From an earlier one, nothing would test that."""
+        latest = max(self._in_dispute(), key=lambda one: (one[0], -one[1].command), default=None)
+        sidecars = self._saved.sidecars + is_new_sidecar if self._saved else 1
+        dispute = latest and _Dispute(*latest, self._version, sidecars)
         if self._file is None or dispute == self._saved:
             return
         self._saved = dispute
@@ -259,5 +287,3 @@ class Charges:
     def _add(self, charge: Charge) -> None:
         if charge not in self._charges and len(self._charges) < KEPT_MAX:
             self._charges.append(charge)
-        self._open_dispute()
-        self._save()

@@ -40,8 +40,8 @@ class Rebuilds:
     def __init__(self, majority: Majority) -> None:
         self.go_back: Callable[[Evidence], bool] = lambda answer: False
         """Has the copy start from before its snapshot, because of this answer; False if it can't."""
-        self.give_up_dispute: Callable[[Index], bool] = lambda command: False
-        """Lets a later snapshot skip this command, if a dispute stood in the way; False if none did (see `charges`)."""
+        self.go_forward: Callable[[Index, bool], bool] = lambda command, is_error: False
+        """Says whether a later snapshot may skip this command, where going back is no use."""
         self.was_restored: Callable[[], bool] = lambda: False
         """Whether the service started from a snapshot that its own version took."""
         self._majority = majority
@@ -83,7 +83,7 @@ class Rebuilds:
                 self._repeated_at = trouble.at
             if self._goes_back(trouble):
                 why += f"; {EARLIER_START}"
-            elif self.give_up_dispute(trouble.at):
+            elif self.go_forward(trouble.at, trouble.transient):
                 self._in_a_row, self._last = 0, Trouble(0, "")  # two more starts: a peer's snapshot has yet to come
                 return f"{trouble.command}: {why}; {NEWEST_START}"
             else:

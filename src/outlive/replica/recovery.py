@@ -98,7 +98,7 @@ class Recovery:
         self._inquest = Inquest(applier, pool)
         if restorer is not None:
             self._rebuilds.go_back = self._inquest.go_back = restorer.go_back
-            self._rebuilds.give_up_dispute = restorer.charges.give_up_dispute
+            self._rebuilds.go_forward = restorer.go_forward
             restorer.charges.keep_in(self._majority.directory, restorer.version)
             restorer.answers_gap_end = self._majority.agreement.gap_end
             self._rebuilds.was_restored = restorer.has_restored_own
@@ -154,9 +154,14 @@ class Recovery:
 
     def doubts_start(self) -> bool:
         """Say whether wrong answers may yet be held against a snapshot."""
-        if self._state == "replaying":
-            self._note_progress()  # or a copy that is far behind would take no shortcut after one accident
         return self._restorer is not None and bool(self._restorer.charges.disputed())
+
+    async def _follow_dispute(self) -> None:
+        """Let a dispute end during the replay, or a copy far behind would take no shortcut after one accident."""
+        while self.doubts_start():
+            await asyncio.sleep(limits.SWEEP_SECONDS)
+            self._note_progress()
+        await self._loop.create_future()
 
     def _note_progress(self) -> None:
         if self._restorer is not None:
@@ -264,7 +269,7 @@ class Recovery:
         `differing` is fed by `_on_difference`: see "A copy that differs" in ARCHITECTURE.md.
         `failing` acts in its own task, so what it has done stands even if an earlier row holds too.
         `Failures._distrust_index` has the two exceptions to that distrust.
-        `watching`, `refusing` and the recheck end only by raising.
+        `watching`, `refusing`, `following` and the recheck end only by raising.
         Nothing is awaited between `_why_not_replay` and here, or a trouble of the new service could be thrown away with
         those of the old one.
         """
@@ -283,7 +288,8 @@ class Recovery:
         hanging = asyncio.create_task(self.failures.wait_hung())
         watching = asyncio.create_task(self._inquest.watch())
         refusing = asyncio.create_task(self._refuse_short_log())
-        tasks = [serving, dying, failing, differing, overtaken, hanging, watching, refusing]
+        following = asyncio.create_task(self._follow_dispute())
+        tasks = [serving, dying, failing, differing, overtaken, hanging, watching, refusing, following]
         if self.recheck is not None:
             tasks.append(asyncio.create_task(self.recheck.watch()))
         try:

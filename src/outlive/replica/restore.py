@@ -26,7 +26,7 @@ second row is unlike loading, the copy *leaps*: it tries the earliest start, by 
     the first row that holds, and has a sound start   the next start
     a snapshot closes a gap in the log                the newest snapshot
     a snapshot gets a second try (see `charges`)      that one; if it fails, the start that had caught up
-    a `recheck` or a leap has called `start_early`    that one; the recheck has the last word
+    a `recheck` or a leap has called `start_early`    that one, unless it skips a disputed command; the recheck wins
     a command is disputed (see `charges`)             the newest before that command, unless answers are missing here
     anything else                                     the newest snapshot
 
@@ -209,13 +209,15 @@ class Restorer:
             self.start_kind = "second try"
             return again
         early, self._early = self._early, None
+        disputed = self.charges.disputed()
         if early is not None and has_no_gap:
             slot, kind = early
             snapshot = await asyncio.to_thread(self._store.newest_sound, slot)
-            if _slot_of(snapshot) == slot >= self._first_slot:
+            skips = snapshot is not None and 0 < disputed <= snapshot.index  # the one asked for was given up
+            if _slot_of(snapshot) == slot >= self._first_slot and not skips:
                 self.start_kind = kind
                 return snapshot
-        if (disputed := self.charges.disputed()) and has_no_gap and not self.answers_gap_end():
+        if disputed and has_no_gap and not self.answers_gap_end():
             last = max((one.slot for one in self._store.held if one.index < disputed), default=0)
             snapshot = await asyncio.to_thread(self._store.newest_sound, last)
             if _slot_of(snapshot) >= self._first_slot:
@@ -390,11 +392,21 @@ class Restorer:
         """
         snapshot = self._restored if self.has_restored_own() else None
         if snapshot is None or self._store.is_proven(snapshot.hash) or not self._can_start_before(snapshot):
-            self.charges.withdraw(answer.command)
+            self.charges.withdraw(answer.command, self.restored_index)
             return False
         self._store.doubt(snapshot)
         self.charges.charge(snapshot, answer)
         return True
+
+    def go_forward(self, command: Index, is_error: bool) -> bool:
+        """Say whether a later snapshot gets its turn, since no start here gets past a command.
+
+        A dispute has held it back, which ends now if that is about a later command. If it is about this one, the last
+        error may have just ended it. A wrong success is not skipped then: it may be the only sign of a loss.
+        """
+        if self.charges.give_up_dispute(command):
+            return True
+        return is_error and not self.charges.disputed() and self.newest_index >= command
 
     def note_error(self, answer: Evidence, *, is_first: bool) -> None:
         """Learn of an error in place of the agreed answer; see `Charges.note_error`."""
