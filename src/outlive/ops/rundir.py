@@ -47,7 +47,8 @@ Trust = Literal["log", "snapshot"]
 """Which of the two a run goes by where they differ."""
 CLUSTER_NAME = "cluster.json"
 KILL_SECONDS_MAX = 2.0
-STARTING_HINT = "try again once it has printed its addresses; the check of a snapshot may take a while"
+STARTING = "the run is only starting, and may be checking its last snapshot against the log"
+STARTING_HINT = "try again once it has printed its addresses"
 
 
 class RunInfo(msgspec.Struct, frozen=True):
@@ -325,7 +326,7 @@ class RunDirectory:
             try:
                 return msgspec.json.decode((self.path / "run.json").read_bytes(), type=RunInfo)
             except FileNotFoundError as error:
-                raise NetworkRefused(f"the run is only starting - {self.path}", STARTING_HINT) from error
+                raise NetworkRefused(f"{STARTING} - {self.path}", STARTING_HINT) from error
         if exists(self.path / "sidecar.toml"):
             raise Misuse(
                 f"this verb is for `outlive run` - {self.path}", "on a host, use systemctl or kubectl for that"
