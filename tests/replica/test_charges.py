@@ -204,19 +204,19 @@ def test_a_command_that_fails_in_two_ways_is_charged(snapshot: Snapshot) -> None
 def test_a_charge_outlasts_trouble_at_another_command(snapshot: Snapshot) -> None:
     charges = Charges(lambda: 0.0)
     charges.charge(snapshot, NOT_FOUND)
-    charges.withdraw(NOT_FOUND.command + 1, 0)
+    charges.withdraw(NOT_FOUND.command + 1)
     assert charges.is_charged(snapshot)
-    charges.withdraw(NOT_FOUND.command, 0)
+    charges.withdraw(NOT_FOUND.command)
     assert not charges.is_charged(snapshot)
 
 
-@pytest.mark.parametrize(("earliest", "start", "is_told"), [(10, 26, True), (10, 10, False), (0, 26, False)])
+@pytest.mark.parametrize(("start", "is_told"), [(26, True), (10, False)])
 def test_a_command_that_fails_from_all_snapshots_is_not_skipped_in_silence(
-    snapshot: Snapshot, earliest: int, start: int, is_told: bool
+    snapshot: Snapshot, start: int, is_told: bool
 ) -> None:
     charges = Charges(lambda: 0.0)
     charges.charge(snapshot, NOT_FOUND)
-    charges.withdraw(NOT_FOUND.command, earliest)
+    charges.withdraw(NOT_FOUND.command)
     assert charges.verdict(start, none_is_void) == (Charge(snapshot, NOT_FOUND, is_sure=False) if is_told else None)
 
 
@@ -258,7 +258,7 @@ def test_the_next_sidecar_finds_no_dispute_that_has_ended(tmp_path: Path, end: s
     elif end == "verdict":
         charges.verdict(10, none_is_void)
     elif end == "no help":
-        assert [charges.give_up_dispute(command) for command in (24, 23)] == [False, True]
+        assert [charges.give_up_dispute(command) for command in (25, 24)] == [False, True]
     assert not next_sidecar(tmp_path).disputed()
 
 
@@ -489,24 +489,39 @@ async def test_accidents_neither_hide_a_lack_of_state_nor_pass_for_one(
     assert (bool(found or drilled.recovery.suspicion), drilled.majority.rulings.halting) == (bool(lacking), None)
 
 
-@pytest.mark.parametrize("error", [404, 429, 500])
-async def test_a_later_snapshot_has_its_turn_if_every_start_fails_the_command(
-    drilled: Copy, monkeypatch: pytest.MonkeyPatch, error: int
-) -> None:
-    """The error that ends the dispute may also be the one after the longest pause, at which a copy gives up."""
+@pytest.fixture
+def eight_pauses(drilled: Copy, monkeypatch: pytest.MonkeyPatch) -> None:
+    """So many lead to the longest one if the service starts in a second. After that a copy gives up."""
     monkeypatch.setattr(limits, "LOADING_SECONDS_MAX", 8 / 1024)
     monkeypatch.setattr(Rebuilds, "_wait_longer", lambda self, now: setattr(self, "pause", self.pause + 1 / 1024))
+
+
+@pytest.mark.parametrize(("error", "earlier"), [(404, 404), (429, 429), (500, 500), (500, 503)])
+@pytest.mark.usefixtures("eight_pauses")
+async def test_a_later_snapshot_has_its_turn_if_every_start_fails_the_command(
+    drilled: Copy, error: int, earlier: int
+) -> None:
     drilled.store.pin(drilled.store.held[1].hash)
 
     def status(start: int, command: int) -> int:
         if start < 20 and drilled.store.last_index != 26:
             made(drilled.store, 26, b"\n".join([b"26", *bodies(1, 26)]))
-        return error * (command == 24)
+        return (error if start == 20 else earlier) * (command == 24)
 
     with capture_logs() as logs:
-        found, _ = await verdict_after(drilled, status)
-    assert (found, drilled.restorer.restored_index) == ([], 26)
+        assert await verdict_after(drilled, status) == ([], "command 24 (POST /)")
+    assert drilled.restorer.restored_index == 26
     assert not [line for line in logs if line["event"] == "this copy can't be kept the same"]
+
+
+@pytest.mark.usefixtures("eight_pauses")
+async def test_one_accident_at_the_earliest_start_clears_no_snapshot(drilled: Copy) -> None:
+    accidents = iter([500])
+
+    def status(start: int, command: int) -> int:
+        return 0 if command != 21 else 404 if start else next(accidents, 0)
+
+    assert await verdict_after(drilled, status) == (["POST /"], "")
 
 
 async def test_an_early_start_does_not_skip_a_disputed_command(drilled: Copy) -> None:
@@ -517,3 +532,14 @@ async def test_an_early_start_does_not_skip_a_disputed_command(drilled: Copy) ->
     made(drilled.store, 26, b"\n".join([b"26", *bodies(1, 26)]))
     drilled.restorer.start_early(given_up.index)
     assert await drilled.restorer.newest() is None
+
+
+async def test_an_error_past_the_command_of_a_recheck_is_disputed(drilled: Copy) -> None:
+    accidents = iter([201])
+
+    def status(start: int, command: int) -> int:
+        if (start, command) == (20, 25) and drilled.store.last_index != 26:
+            made(drilled.store, 26, b"\n".join([b"26", *bodies(1, 26)]))
+        return next(accidents, 0) if command == 22 else 500 * ((start, command) == (20, 25))
+
+    assert await verdict_after(drilled, status) == (["POST /"], "")

@@ -33,7 +33,7 @@ The next sidecar finds the dispute in a file, and gathers the errors anew.
     a dispute begins with                                 it ends
     an error, an end or a hang, but no "try again later"  when its commands get the right answers, or with the verdict
     a charge                                              when the earliest start gives an error twice, unlike loading
-                                                          when the copy would give up before it gets to the command
+                                                          when the copy would give up: see `Restorer.go_forward`
                                                           after DISPUTE_SECONDS_MAX
 
 A sure verdict keeps the log for as long as this version runs. Any other keeps it until a later drill passes.
@@ -162,9 +162,14 @@ class Charges:
             self._end_dispute()
         self._save()
 
-    def give_up_dispute(self, command: Index) -> bool:
-        """Learn that no start gets past `command`. If the disputed one is later, end the dispute and say so."""
-        if is_out_of_reach := command < self.disputed():
+    def may_be_accident(self) -> bool:
+        """Say whether the last error is the earliest start's first of its kind. That alone decides no dispute."""
+        last = self._errors[-1]
+        return bool(self.disputed()) and last.is_earliest and self._errors.count(last) == 1
+
+    def give_up_dispute(self, since: Index) -> bool:
+        """Learn that no start answers the commands from `since` on. End a dispute about those, and say so."""
+        if is_out_of_reach := since <= self.disputed():
             self._end_dispute()
         return is_out_of_reach
 
@@ -216,12 +221,9 @@ class Charges:
             self._disputed_until = None  # the next dispute gets all of its time
         self._save()
 
-    def withdraw(self, command: Index, start: Index) -> None:
-        """Going back from `start` is no use for `command`, so nothing can show that a snapshot is to blame.
-
-        If that start is a snapshot too, all may lack the same. The errors stay.
-        """
-        self._unprovable += (one for one in self._charges if start and one.answer.command == command)
+    def withdraw(self, command: Index) -> None:
+        """Going back is no use for `command`, so nothing can show that a snapshot is to blame. The errors stay."""
+        self._unprovable += (one for one in self._charges if one.answer.command == command)
         self._charges = [one for one in self._charges if one.answer.command != command]
         self._save()
 

@@ -154,10 +154,12 @@ class Recheck:
             self._blame_snapshots(case)  # the early start had got past this other command
         return ""
 
-    def repeats_start(self) -> bool:
-        """Say whether the outvoted service had this start too. It got further, so the snapshot explains no error."""
+    def has_passed(self, command: Index) -> bool:
+        """Say whether the outvoted service got past a command from this very start. So the snapshot is no cause."""
         case, restorer = self._case, self._restorer
-        return case is not None and (restorer.start_kind, restorer.restored_index) == ("early", case.restored_index)
+        if case is None or command >= case.trouble.at:
+            return False
+        return (restorer.start_kind, restorer.restored_index) == ("early", case.restored_index)
 
     def prepare_start(self) -> None:
         """Have the next start be an early one, until one has told something: the service may load, or be killed."""

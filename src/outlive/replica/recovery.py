@@ -330,11 +330,12 @@ class Recovery:
     def _count_difference(self, trouble: Trouble) -> str:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
         if self._restorer is not None and trouble.blame == "copy":
-            if trouble.transient and not (self.recheck is not None and self.recheck.repeats_start()):
+            excuse = ""
+            if trouble.transient and not (self.recheck is not None and self.recheck.has_passed(trouble.at)):
                 is_first = trouble.at == self._majority.loading.first_sent
-                self._restorer.note_error(Evidence.of(trouble), is_first=is_first)
-            if next_start := self._restorer.after_wrong_answer:
-                return f"{trouble.command}: {trouble.why}; {next_start}"  # or an old answer could stop all writes
+                excuse = self._restorer.note_error(Evidence.of(trouble), is_first=is_first)
+            if excuse := self._restorer.after_wrong_answer or excuse:
+                return f"{trouble.command}: {trouble.why}; {excuse}"  # or an old answer could stop all writes
         if self.recheck is not None and (next_start := self.recheck.take(trouble)):
             return f"{trouble.command}: {trouble.why}; {next_start}"
         if trouble.blame == "request":

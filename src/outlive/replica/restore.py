@@ -73,6 +73,7 @@ MAY_BE_MENDED = (
     "another version took that snapshot, so an earlier start is tried: if this one has mended the export, and the log"
     " is still whole, all is well once its first drill has passed"
 )
+MAY_BE_AN_ACCIDENT = "that was from the earliest start, and may be an accident"
 SHORT_LOG = "its newest snapshot is at command %d, and no peer has sent the log or the answers up to there yet"
 SHORT_LOG_HINT = "start the other replicas; if all run and their logs are from a backup, put a newer log back"
 TWO_VERSIONS_BACK = (
@@ -392,7 +393,7 @@ class Restorer:
         """
         snapshot = self._restored if self.has_restored_own() else None
         if snapshot is None or self._store.is_proven(snapshot.hash) or not self._can_start_before(snapshot):
-            self.charges.withdraw(answer.command, self.restored_index)
+            self.charges.withdraw(answer.command)
             return False
         self._store.doubt(snapshot)
         self.charges.charge(snapshot, answer)
@@ -401,16 +402,17 @@ class Restorer:
     def go_forward(self, command: Index, is_error: bool) -> bool:
         """Say whether a later snapshot gets its turn, since no start here gets past a command.
 
-        A dispute has held it back, which ends now if that is about a later command. If it is about this one, the last
-        error may have just ended it. A wrong success is not skipped then: it may be the only sign of a loss.
+        A dispute has held it back. That ends now if it is about a later command, or about an error that the earliest
+        start gives too. A wrong success at the disputed command is not skipped: it may be the only sign of a loss.
         """
-        if self.charges.give_up_dispute(command):
+        if self.charges.give_up_dispute(command if is_error and self._is_earliest else command + 1):
             return True
         return is_error and not self.charges.disputed() and self.newest_index >= command
 
-    def note_error(self, answer: Evidence, *, is_first: bool) -> None:
-        """Learn of an error in place of the agreed answer; see `Charges.note_error`."""
+    def note_error(self, answer: Evidence, *, is_first: bool) -> str:
+        """Learn of an error in place of the agreed answer. Return why it does not count against the copy yet, if so."""
         self.charges.note_error(self.restored_index, answer, is_first=is_first, is_earliest=self._is_earliest)
+        return MAY_BE_AN_ACCIDENT if self.charges.may_be_accident() else ""
 
     def note_right(self, until: Index) -> None:
         """Learn that this start has given the agreed answers up to a command.
