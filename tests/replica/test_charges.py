@@ -258,7 +258,7 @@ def test_the_next_sidecar_finds_no_dispute_that_has_ended(tmp_path: Path, end: s
     elif end == "verdict":
         charges.verdict(10, none_is_void)
     elif end == "no help":
-        assert [charges.give_up_dispute(command) for command in (25, 24)] == [False, True]
+        charges.end_dispute()
     assert not next_sidecar(tmp_path).disputed()
 
 
@@ -522,6 +522,21 @@ async def test_one_accident_at_the_earliest_start_clears_no_snapshot(drilled: Co
         return 0 if command != 21 else 404 if start else next(accidents, 0)
 
     assert await verdict_after(drilled, status) == (["POST /"], "")
+
+
+@pytest.mark.parametrize(
+    ("errors", "verdict"), [([404] * 5 + [500], ["POST /"]), ([503] * 9 + [500], []), ([503] * 9 + [500] * 2, [])]
+)
+async def test_an_accident_after_the_longest_pause_decides_nothing(
+    drilled: Copy, monkeypatch: pytest.MonkeyPatch, errors: list[int], verdict: list[str]
+) -> None:
+    """Snapshot 20 lacks state, and the proven 10 has the accident; or a fault passes while the copy goes back."""
+    monkeypatch.setattr(limits, "LOADING_SECONDS_MAX", (4 if verdict else 8) / 1024)
+    monkeypatch.setattr(Rebuilds, "_wait_longer", lambda self, now: setattr(self, "pause", self.pause + 1 / 1024))
+    if verdict:
+        drilled.store.prove(10, drilled.store.held[1].hash)
+    left = iter(errors)
+    assert await verdict_after(drilled, lambda start, command: next(left, 0) if command == 24 else 0) == (verdict, "")
 
 
 async def test_an_early_start_does_not_skip_a_disputed_command(drilled: Copy) -> None:

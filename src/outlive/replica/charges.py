@@ -6,13 +6,14 @@ A service that loads, or a lock that is released, can look the same. So there ar
 1. A snapshot is *charged* when it is given up:
 
        it is given up by                        for                        the charge is sure
-       `Restorer.go_back`                       a wrong answer, or an end  unless that says "try again later"
+       `Restorer.go_back`                       a wrong answer, or an end  unless it is a 5xx or "try again later"
        `Restorer.restore`, after RESTORES_MAX   a command that failed      if a refusal came twice, lately, and not
                                                 twice                      at the first write
 
 2. A charge is withdrawn if its command gets the right answer from that snapshot or a later one.
    An earlier start may give the same error before it gives the right answer. Then the error seems to pass by itself:
    after one such error the charge is not sure any more, and after two it is withdrawn.
+   So it is if the command keeps failing where the copy can't go back (`withdraw`); skipping it is still told then.
 3. If an earlier start has caught up and no charge is sure, the snapshot gets a *second try* (`to_try_again`).
    The same error makes the charge sure, and the right answer withdraws it. After an accident there is one more try.
 4. Once the copy is ready, the surest charge that is left is the `verdict`, and everything is forgotten.
@@ -30,11 +31,12 @@ Meanwhile the command is `disputed`, unless there is no earlier start. No log is
 command: that would hide a loss. Nor is a checkpoint taken, for two would push out the snapshot before its second try.
 The next sidecar finds the dispute in a file, and gathers the errors anew.
 
-    a dispute begins with                                 it ends
-    an error, an end or a hang, but no "try again later"  when its commands get the right answers, or with the verdict
-    a charge                                              when the earliest start gives an error twice, unlike loading
-                                                          when the copy would give up: see `Restorer.go_forward`
-                                                          after DISPUTE_SECONDS_MAX
+It begins with a charge, or with an error, an end or a hang; but not with a mere "try again later". It ends
+
+- when its commands get the right answers, or with the verdict;
+- when the earliest start gives an error twice, and that is unlike loading;
+- when the copy would give up (`Restorer.go_forward`);
+- after DISPUTE_SECONDS_MAX.
 
 A sure verdict keeps the log for as long as this version runs. Any other keeps it until a later drill passes.
 Without drills a verdict is only told, and the log is cut as ever. There is no second try then, nor in state `contract`.
@@ -159,23 +161,26 @@ class Charges:
         if error.is_disputed:
             self._open_dispute()
         elif is_earliest and not is_passing and self._errors.count(error) > 1:
-            self._end_dispute()
+            self.end_dispute()
         self._save()
 
     def may_be_accident(self) -> bool:
-        """Say whether the last error is the earliest start's first of its kind. That alone decides no dispute."""
-        last = self._errors[-1]
-        return bool(self.disputed()) and last.is_earliest and self._errors.count(last) == 1
+        """Say whether the last error is the first of its kind from an earlier start. That alone decides no dispute.
 
-    def give_up_dispute(self, since: Index) -> bool:
-        """Learn that no start answers the commands from `since` on. End a dispute about those, and say so."""
-        if is_out_of_reach := since <= self.disputed():
-            self._end_dispute()
-        return is_out_of_reach
+        The pause may be at its longest by then, so `Rebuilds` would find it one too many.
+        """
+        last = self._errors[-1]
+        has_gone_back = last.is_earliest or bool(self._charges)
+        return has_gone_back and bool(self.disputed()) and self._errors.count(last) == 1
+
+    def end_dispute(self) -> None:
+        """The log is no help, and a peer's snapshot may be. The charges stay."""
+        self._disputed_until = self._clock()
+        self._save()
 
     def charge(self, snapshot: Snapshot, answer: Evidence) -> None:
         """Hold an answer against a snapshot, since neither rebuilds nor time have cured it."""
-        self._add(Charge(snapshot, answer, is_sure=answer.status not in _BUSY))
+        self._add(Charge(snapshot, answer, is_sure=answer.status < 500 and answer.status not in TRY_LATER))
         self._open_dispute()
         self._save()
 
@@ -276,11 +281,6 @@ class Charges:
             remove_memo(self._file)
         else:
             write_memo(self._file, dispute)
-
-    def _end_dispute(self) -> None:
-        """The log is no help, and a peer's snapshot may be. The charges stay."""
-        self._disputed_until = self._clock()
-        self._save()
 
     def _open_dispute(self) -> None:
         if self._disputed_until is None:

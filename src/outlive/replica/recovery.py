@@ -329,21 +329,26 @@ class Recovery:
 
     def _count_difference(self, trouble: Trouble) -> str:
         """Count a difference against what is to blame for it, and return why the copy is rebuilt."""
-        if self._restorer is not None and trouble.blame == "copy":
-            excuse = ""
-            if trouble.transient and not (self.recheck is not None and self.recheck.has_passed(trouble.at)):
-                is_first = trouble.at == self._majority.loading.first_sent
-                excuse = self._restorer.note_error(Evidence.of(trouble), is_first=is_first)
-            if excuse := self._restorer.after_wrong_answer or excuse:
-                return f"{trouble.command}: {trouble.why}; {excuse}"  # or an old answer could stop all writes
-        if self.recheck is not None and (next_start := self.recheck.take(trouble)):
-            return f"{trouble.command}: {trouble.why}; {next_start}"
+        if excuse := self._excuse_by_start(trouble) or (self.recheck and self.recheck.take(trouble)):
+            return f"{trouble.command}: {trouble.why}; {excuse}"  # nor does the pause grow
         if trouble.blame == "request":
             self._reset_penalties()
         elif trouble.status == 503 and self._rebuilds.pause < limits.LOADING_SECONDS_MAX:
             # Or a sound snapshot is given up before the service had its time to load. A 500 may come of the snapshot.
             self._reset_restore_counts()
         return self._rebuilds.judge(trouble, self._loop.time())
+
+    def _excuse_by_start(self, trouble: Trouble) -> str:
+        """Note an error among the charges. Return why this start's difference does not count; nothing if it does.
+
+        A start that only tests a snapshot may meet an old answer that can't be repeated. That must not stop all writes.
+        """
+        if (restorer := self._restorer) is None or trouble.blame != "copy":
+            return ""
+        if not trouble.transient or (self.recheck is not None and self.recheck.has_passed(trouble.at)):
+            return restorer.after_wrong_answer
+        accident = restorer.note_error(Evidence.of(trouble), is_first=trouble.at == self._majority.loading.first_sent)
+        return restorer.after_wrong_answer or accident
 
     async def _serve(self) -> str:
         """Serve once any inquest is over. Return why the service has to make room for another, if it has to.

@@ -73,7 +73,7 @@ MAY_BE_MENDED = (
     "another version took that snapshot, so an earlier start is tried: if this one has mended the export, and the log"
     " is still whole, all is well once its first drill has passed"
 )
-MAY_BE_AN_ACCIDENT = "that was from the earliest start, and may be an accident"
+MAY_BE_AN_ACCIDENT = "that was from an earlier start, and may be an accident"
 SHORT_LOG = "its newest snapshot is at command %d, and no peer has sent the log or the answers up to there yet"
 SHORT_LOG_HINT = "start the other replicas; if all run and their logs are from a backup, put a newer log back"
 TWO_VERSIONS_BACK = (
@@ -405,9 +405,11 @@ class Restorer:
         A dispute has held it back. That ends now if it is about a later command, or about an error that the earliest
         start gives too. A wrong success at the disputed command is not skipped: it may be the only sign of a loss.
         """
-        if self.charges.give_up_dispute(command if is_error and self._is_earliest else command + 1):
+        disputed = self.charges.disputed()
+        if disputed > command or (disputed == command and is_error and self._is_earliest):
+            self.charges.end_dispute()
             return True
-        return is_error and not self.charges.disputed() and self.newest_index >= command
+        return is_error and not disputed and self.newest_index >= command
 
     def note_error(self, answer: Evidence, *, is_first: bool) -> str:
         """Learn of an error in place of the agreed answer. Return why it does not count against the copy yet, if so."""
