@@ -71,7 +71,7 @@ _LONG = frozenset({"request", "cause", "host"})
 DEPLOY_HINT = (
     "if those are the changes that you meant, nothing is to be done; if a deploy has lost something, mend it and run"
     " with --keep-log --trust log soon, or go back and lose the writes since: docs/new-version.md; this stays until a"
-    " restart from this version's own snapshot"
+    " restart from this version's own snapshot, and a new member may bring it back"
 )
 UNCLEAR_DRILLS = "the last drills at %s could not tell whether %s has parted: %s - compare their data yourself"
 MIGRATED_HINT = "nothing is to be done if this version migrates it as follows"
