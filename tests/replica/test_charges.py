@@ -141,6 +141,14 @@ def test_an_end_of_the_service_is_not_cured_by_the_answer_before_it(snapshot: Sn
     assert charges.verdict(10, none_is_void) == Charge(snapshot, end, is_sure=True)
 
 
+def test_ends_before_the_answer_do_not_excuse_those_after_it(snapshot: Snapshot) -> None:
+    end = NOT_FOUND._replace(status=0)
+    charges = after_errors(2, end)
+    charges.note_right(20, end.command)
+    charges.charge(snapshot, end)
+    assert charges.verdict(10, none_is_void) == Charge(snapshot, end, is_sure=True)
+
+
 def test_a_dispute_that_is_settled_takes_no_time_from_the_next() -> None:
     now = 0.0
     charges = Charges(lambda: now)

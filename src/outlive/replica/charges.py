@@ -35,7 +35,7 @@ It begins with a charge, or with an error, an end or a hang; but not with a mere
 
 - when its commands get the right answers, or with the verdict;
 - when the earliest start gives an error twice, and that is unlike loading;
-- when the copy would give up (`Restorer.go_forward`);
+- when the copy would give up before the command, or at an error of the earliest start (`Restorer.go_forward`);
 - after DISPUTE_SECONDS_MAX.
 
 A sure verdict keeps the log for as long as this version runs. Any other keeps it until a later drill passes.
@@ -124,7 +124,7 @@ class Charges:
         self._disputed_until: float | None = None
         """None while nothing speaks against a snapshot. Once this time is past, new errors don't reopen the dispute."""
         self._passed: deque[Evidence] = deque(maxlen=KEPT_MAX)
-        """Errors that have passed by themselves: the right answer came without an earlier start."""
+        """Errors that have passed by themselves since their charge: the right answer came without going back."""
         self._unprovable: deque[Charge] = deque(maxlen=KEPT_MAX)
         """Charges that were withdrawn for want of an earlier start. They count if the copy skips their command."""
         self._second_tries = 0
@@ -137,6 +137,7 @@ class Charges:
         self._file, self._version = directory / FILE_NAME, version
         self._saved = found = read_memo(self._file, _Dispute)
         if found is not None and found.version == version and found.sidecars < SIDECARS_MAX:
+            # As a first write it is no reason for a leap: this sidecar has to see the errors itself.
             self._errors.append(_Error(found.start, found.answer, is_first=True, is_earliest=False))
             self._open_dispute()
         self._save(is_new_sidecar=True)
@@ -207,20 +208,20 @@ class Charges:
         def is_answered(since: Index, answer: Evidence) -> bool:
             return since <= start < answer.command <= until
 
-        def stands(since: Index, answer: Evidence) -> bool:
-            return not is_answered(since, answer) and self._passed.count(answer) < 2
+        def stands(charge: Charge) -> bool:
+            return not is_answered(charge.snapshot.index, charge.answer) and self._passed.count(charge.answer) < 2
 
         def may_end_yet(charge: Charge) -> bool:
-            """An inquest's charge is for an end that comes after the right answer."""
+            """The end that an inquest has blamed comes after the right answer, so that alone shows nothing."""
             return charge.is_sure and not charge.answer.status and until != FOR_EVER
 
         passed = [one.answer for one in self._errors if is_answered(one.start, one.answer)]
         self._passed += passed
-        self._errors = deque((one for one in self._errors if stands(one.start, one.answer)), KEPT_MAX)
+        self._errors = deque((one for one in self._errors if not is_answered(one.start, one.answer)), KEPT_MAX)
         self._charges = [
             one._replace(is_sure=one.is_sure and one.answer not in passed)
             for one in self._charges
-            if stands(one.snapshot.index, one.answer) or may_end_yet(one)
+            if stands(one) or may_end_yet(one)
         ]
         if not self._charges and not any(error.is_disputed for error in self._errors):
             self._disputed_until = None  # the next dispute gets all of its time
@@ -287,5 +288,7 @@ class Charges:
             self._disputed_until = self._clock() + DISPUTE_SECONDS_MAX
 
     def _add(self, charge: Charge) -> None:
+        """An end may come now before the answer, and now after it. So what seemed to pass before does not count."""
+        self._passed = deque((one for one in self._passed if one != charge.answer), KEPT_MAX)
         if charge not in self._charges and len(self._charges) < KEPT_MAX:
             self._charges.append(charge)

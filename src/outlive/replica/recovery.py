@@ -169,9 +169,11 @@ class Recovery:
 
     def _note_no_answer(self) -> None:
         """A service may end or hang in its replay because it misses what its snapshot has left out."""
-        applier, index = self._applier, self._applier.applied + 1
+        applier, agreement, index = self._applier, self._majority.agreement, self._applier.applied + 1
         command = applier.current_command or applier.waiting(index)
-        if self._restorer and command and self._state == "replaying" and index <= self._majority.agreement.agreed:
+        if agreement.scanning or (self.recheck is not None and self.recheck.has_passed(index)):
+            return  # its state is wrong already, or it has got further from this snapshot before
+        if self._restorer and command and self._state == "replaying" and index <= agreement.agreed:
             is_first = self._majority.loading.first_sent in (0, index)
             self._restorer.note_error(Evidence(index, request_line(command.head), 0), is_first=is_first)
 

@@ -400,7 +400,7 @@ class Restorer:
         return True
 
     def go_forward(self, command: Index, is_error: bool) -> bool:
-        """Say whether a later snapshot gets its turn, since no start here gets past a command.
+        """Let a later snapshot have its turn, after `go_back` was no use for a command. Return False if none may.
 
         A dispute has held it back. That ends now if it is about a later command, or about an error that the earliest
         start gives too. A wrong success at the disputed command is not skipped: it may be the only sign of a loss.
