@@ -416,25 +416,30 @@ async def test_a_later_snapshot_has_its_turn_if_the_log_can_not_be_repeated(
         await peer.close()
 
 
-async def test_an_error_in_the_early_start_of_a_recheck_opens_no_dispute(drilled: Copy) -> None:
+@pytest.mark.parametrize("hangs", [False, True])
+async def test_an_error_in_the_early_start_of_a_recheck_opens_no_dispute(
+    drilled: Copy, monkeypatch: pytest.MonkeyPatch, hangs: bool
+) -> None:
     """The copy had got further from there, so it is no fault of that snapshot. And the newest one has to be next."""
     starts: list[int] = []
     drilled.store.doubt(drilled.store.held[0])
     await drilled.process.kill()
     await until(lambda: drilled.restorer.restored_index == 10 and drilled.recovery.ready)
     drilled.store.reconsider()
+    monkeypatch.setattr(limits, "SERVICE_CALL_SECONDS_MAX", 0.1)
 
     async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
         if request.body == b"13":
             starts.append(drilled.restorer.restored_index)
-            writer.write(http(b"", 401))
+            writer.write(b"" if hangs else http(b"", 401))
         else:
             await drilled.keeper.serve(request, writer)
 
     drilled.keeper.answer = answer
     drilled.majority.on_rebuild(Trouble(26, "the body", blame="copy", status=200, request=b"POST / HTTP/1.1"))
     await until(lambda: starts and drilled.recovery.ready)
-    assert (starts, drilled.restorer.restored_index, drilled.restorer.failure) == ([10], 20, "")
+    assert starts == [10] * (limits.RESTORES_MAX if hangs else 1)
+    assert (drilled.restorer.restored_index, drilled.restorer.failure) == (20, "")
 
 
 async def verdict_after(copy: Copy, status: Callable[[int, int], int]) -> tuple[list[str], str]:
@@ -566,3 +571,24 @@ async def test_an_error_past_the_command_of_a_recheck_is_disputed(drilled: Copy)
         return next(accidents, 0) if command == 22 else 500 * ((start, command) == (20, 25))
 
     assert await verdict_after(drilled, status) == (["POST /"], "")
+
+
+async def test_an_end_during_a_scan_opens_no_dispute(drilled: Copy) -> None:
+    """The service has executed what had failed everywhere, so its state is wrong already."""
+    disputed, kills = list[int](), list[asyncio.Task[None]]()
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        disputed.append(drilled.restorer.charges.disputed())
+        if request.body == b"27" and not drilled.process.restarts:
+            writer.write(http(b"", 500))
+        elif request.body == b"29" and b"27" in drilled.keeper.kept:
+            kills.append(asyncio.create_task(drilled.process.kill()))
+        else:
+            await drilled.keeper.serve(request, writer)
+
+    drilled.keeper.answer = answer
+    drilled.deliver(27, 28, 29)
+    await drilled.ready(29)
+    await drilled.process.kill()
+    await until(lambda: drilled.process.restarts > 1 and drilled.recovery.ready)
+    assert (len(kills), any(disputed)) == (1, False)
