@@ -1,5 +1,6 @@
 """Rate and time left, from samples."""
 
+import random
 from pathlib import Path
 
 import pytest
@@ -7,6 +8,7 @@ from tests.replica import alone
 from tests.replica.copies import Copy, Mesh
 from tests.storage.made import CLUSTER, made
 
+from outlive import limits
 from outlive.ops.progress import SAMPLES, Progress, Work, obstacle, work_of
 from outlive.storage.snapshots import SnapshotStore
 
@@ -61,6 +63,9 @@ def test_a_slow_request_is_named_in_place_of_a_rate() -> None:
 async def test_a_fetch_by_a_replica_that_serves_does_not_look_like_a_fault(tmp_path: Path) -> None:
     transfer, peers = Copy(1, tmp_path, Mesh()).transfer, SnapshotStore(tmp_path / "peer", CLUSTER)
     transfer._downloader.partial = transfer.store.begin(made(peers, 10).data)
+    assert [bool(work_of(transfer, 7, 0, serves=serves)) for serves in (False, True)] == [True, False]
+    large = made(peers, 20, random.randbytes(3 * limits.SNAPSHOT_CHUNK_BYTES))
+    transfer._downloader.partial = transfer.store.begin(large.data)
     assert [work.what for serves in (False, True) if (work := work_of(transfer, 7, 0, serves=serves))] == [
         "fetches a snapshot",
         "serves, and fetches a snapshot for a routine drill or trim",

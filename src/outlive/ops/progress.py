@@ -20,6 +20,8 @@ SAMPLE_SECONDS = 1.0
 SAMPLES = 5
 """The rate is measured over so many, and one of so many is logged."""
 MIB = 1024 * 1024
+SMALL_CHUNKS = 2
+"""A tiny snapshot has so many. A routine fetch of one only waits for a peer, and its rate would look like a fault."""
 REPLAY = "replays the log"
 
 
@@ -41,7 +43,8 @@ def work_of(
 ) -> Work | None:
     """Return the work that holds a replica up the most. One that `serves` fetches only for a drill, or to trim."""
     if transfer is not None:
-        if missing := transfer.statistics().chunks_missing * limits.SNAPSHOT_CHUNK_BYTES / MIB:
+        if (chunks := transfer.statistics().chunks_missing) > (SMALL_CHUNKS if serves else 0):
+            missing = chunks * limits.SNAPSHOT_CHUNK_BYTES / MIB
             what = "serves, and fetches a snapshot for a routine drill or trim" if serves else "fetches a snapshot"
             return Work(what, "MiB", -missing, missing)
         if written := transfer.store.written:

@@ -38,7 +38,10 @@ _GUNICORN = re.compile(rb"^server: gunicorn", re.IGNORECASE | re.MULTILINE)
 _UVICORN_REFUSAL = b"\r\n\r\nInvalid HTTP request received."
 """How uvicorn's answer ends to a call that it can't parse. It sends that at once, even in the middle of another.
 A body that ends like this can't be told from that, and costs a rebuild and the pipeline."""
-LAST_TOO_EARLY = "the service closes after an answer, or may send more than that, while later calls are on their way"
+LAST_TOO_EARLY = (
+    "the service closes after an answer, or may send more than that (as Python's http.server always may), while later"
+    " calls are on their way"
+)
 
 
 class Fate(enum.Enum):
