@@ -472,6 +472,7 @@ async def test_a_fault_that_comes_and_goes_at_both_starts_is_not_held_against_th
     assert await verdict_after(drilled, lambda start, command: next(statuses, 0) if command == 21 else 0) == ([], "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 async def test_accidents_neither_hide_a_lack_of_state_nor_pass_for_one(
     drilled: Copy, monkeypatch: pytest.MonkeyPatch, seed: int

@@ -73,6 +73,8 @@ class Inquest:
         """To the present service. A handler may have taken that for a write, so it must get no other request."""
         self.go_back: Callable[[Evidence], bool] = lambda end: False
         """Has the next start be from before the service's snapshot; False if that is no use."""
+        self.on_step: Callable[[], None] = lambda: None
+        """Is told of each end that takes the search further. There are only so many, and they are on purpose."""
         self._applier = applier
         self._rulings = applier.majority.rulings
         self._pool = pool
@@ -90,6 +92,8 @@ class Inquest:
         self._has_answered_dummy = False
         self._ends_in_test = 0
         """How often the service outlived a rest before `_last`, the only one that is left, and ended after it."""
+        self._has_gone_back = False
+        """The snapshot is charged with that command, and no end has come before it since."""
         self._tested_at = self._lasted = 0.0
         """When it got that command, and how long it lived then. The next rest is longer by that: an earlier timer
         would else fire during a slow command each time."""
@@ -154,8 +158,12 @@ class Inquest:
                 self._lasted = self._loop.time() - self._tested_at
             self._cleared, self._last, self._ends = cleared, last, self._ends + 1
             self._tell()
+            if self.is_searching:
+                self.on_step()
         elif self.has_sent_dummy and not self._has_answered_dummy and self._dummy + 1 < len(DUMMIES):
             self._dummy += 1
+        elif self._has_gone_back:  # it may be a kill, and without its rest the earlier start would pass for sound
+            self._has_gone_back = False
         elif self.open:
             log.error("the service ends by itself, and no request explains it", hint=INNOCENT_HINT)
             self._close()
@@ -224,7 +232,8 @@ class Inquest:
             log.warning("the service may end because of a command", first=self._cleared + 1, last=self._last)
 
     def _blame(self, command: Command) -> None:
-        if self.go_back(Evidence(self._last, request_line(command.head), 0)):
+        self._has_gone_back = self.go_back(Evidence(self._last, request_line(command.head), 0))
+        if self._has_gone_back:
             log.warning(ENDS_EACH_TIME, index=self._last, hint=EARLIER_START)
         else:
             self._rulings.fatal = letter(self._last, command, "ends later")
@@ -233,5 +242,5 @@ class Inquest:
     def _close(self) -> None:
         """Nothing is under inquest any more."""
         self._cleared = self._last = self._ends = self._dummy_at = self._dummy = self._ends_in_test = self._lasted = 0
-        self._rulings.fatal = None
+        self._has_gone_back, self._rulings.fatal = False, None
         self._applier.until = FOR_EVER

@@ -12,7 +12,8 @@ Six parts keep count of cycles that come to nothing:
     `Recheck`       the starts after a difference; it may keep the next difference from `Rebuilds`
     `Rebuilds`      differences in a row, and the time that a service gets to load
     `Inquest`       ends soon after the same commands
-    `Restorer`      starts from one snapshot; it begins anew wherever `_reset_restore_counts` is called.
+    `Restorer`      starts from one snapshot; it begins anew wherever `_reset_restore_counts` is called,
+                    as at each step of an inquest, which so comes first.
                     Its `charges` keep their wrong answers until the copy is ready
     `_outvoted_at`  the one restart that a `contract` copy gets on its own files, before they are emptied
     the service     the pause before its next start; it does not grow after `_reset_penalties`
@@ -96,6 +97,7 @@ class Recovery:
         """The command for which a `contract` copy has left service; 0 once it is ready again."""
         self._rebuilds = Rebuilds(self._majority)
         self._inquest = Inquest(applier, pool)
+        self._inquest.on_step = self._reset_restore_counts  # or the snapshot is given up in mid-search, uncharged
         if restorer is not None:
             self._rebuilds.go_back = self._inquest.go_back = restorer.go_back
             self._rebuilds.go_forward = restorer.go_forward
