@@ -140,6 +140,7 @@ async def test_followers_drill_for_all_by_the_snapshots_of_each_other(cluster: C
     (((end, start), begin, last),) = first.seen
     assert begin == start + 1
     assert last >= end
+    await until(lambda: first.drill.statistics().result != "none")  # its home is removed first
     assert first.drill.statistics() == ("passed", "", start, end, (), False, {})
     assert first.copy.transfer._choice_to_borrow() is None, "it does not fetch it again"
     assert [snapshot.index for snapshot in first.copy.store.held] == [start], "it never begins with the peer's"
