@@ -13,6 +13,7 @@ from tests.e2e.test_deadletters import letters
 from tests.services.harness import WRITES_PER_SECOND, Gap, Load, Services, comeback, node_modules, rebuild, states
 
 from outlive.replica.fatal_reads import HELD_BACK
+from outlive.replica.samples import GIVEN_UP
 
 CALL_SECONDS = 5.0
 """What one call may take, by default."""
@@ -124,7 +125,8 @@ def test_one_that_ends_the_service_after_its_answer_is_left_to_the_operator(serv
 def test_a_read_that_ends_the_service_after_its_answer_is_not_repeated_for_ever(services: Services) -> None:
     """It is a sample read, so checkpoints and restores send it.
 
-    Not every copy has to name it. One whose service ends while it is sampled drops the read at once.
+    Not every copy has to name it. One whose service ends while it is sampled drops the read at once, and says
+    so in other words. If no peer has heard of the read by then, that is all.
     """
     project = services.project("node/orders.js")
     (project / "node_modules").symlink_to(node_modules())
@@ -144,7 +146,8 @@ def test_a_read_that_ends_the_service_after_its_answer_is_not_repeated_for_ever(
         return len(takers) == 3 and "no address: the boss" not in since
 
     eventually(lambda: all_outlive_their_checkpoints() and all_outlive_their_checkpoints(), 120, "no service ends")
-    assert "GET /report" in shop.log().partition(HELD_BACK)[2].splitlines()[0]
+    told = [line for line in shop.log().splitlines() if HELD_BACK in line or GIVEN_UP in line]
+    assert "GET /report" in told[0]
     shop.settled()
     assert states(shop, "/orders") == [mails] * 3
 
