@@ -310,6 +310,24 @@ async def test_a_later_snapshot_does_not_skip_a_disputed_command(copy: Copy, com
 
 
 @pytest.mark.usefixtures("no_pauses")
+async def test_a_later_snapshot_has_its_turn_without_drills_too(copy: Copy) -> None:
+    """An old answer with a date in it would stop all writes, though a sound snapshot is here."""
+
+    async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
+        if request.body == b"24" and copy.store.newest_index < LAST:
+            made(copy.store, LAST, b"\n".join([b"%d" % LAST, *bodies(1, LAST)]))
+        if request.body in (b"3", b"24"):
+            writer.write(http(b"another", 200 if request.body == b"3" else 500))
+        else:
+            await copy.keeper.serve(request, writer)
+
+    copy.keeper.answer = answer
+    await copy.process.kill()
+    await until(lambda: copy.majority.rulings.halting or (copy.recovery.ready and copy.recovery.suspicion))
+    assert (copy.restorer.restored_index, copy.majority.rulings.halting) == (LAST, None)
+
+
+@pytest.mark.usefixtures("no_pauses")
 async def test_a_repeat_after_the_snapshot_does_not_hide_that_the_service_may_be_loading(tmp_path: Path) -> None:
     found: list[str] = []
     copy = Copy(1, tmp_path, Mesh(), depth=1)
